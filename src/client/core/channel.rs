@@ -1,10 +1,9 @@
-//! What a link offers to the other parts of the core, whatever protocol and path it runs on.
+//! What a link offers to the other parts of the core, whatever path it runs on.
 
 use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 
-use super::queue::{ReliableMessage, SendQueue};
 use crate::{
     base::{
         clock::Instant,
@@ -50,15 +49,15 @@ pub(super) enum LinkRequest {
     Path(LinkPath),
 }
 
-/// An unreliable message that has arrived.
-#[derive(Debug)]
-pub(super) enum LinkDatagram {
-    /// The application's bytes, from a link without frames.
-    Bare(Vec<u8>),
-    Framed(Bytes),
+/// What has arrived on the stream of messages that a neighbour sends to this node alone.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NeighbourMessage {
+    Payload(Vec<u8>),
+    /// A broadcast without a signature, whose payload was discarded.
+    Unsigned,
 }
 
-/// An encrypted link that is up.
+/// A link that is up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct OpenLink {
     pub(super) id: LinkId,
@@ -69,8 +68,6 @@ pub(super) struct OpenLink {
     pub(super) path: LinkPath,
     /// Whether it is a further link that carries broadcasts.
     pub(super) is_shortcut: bool,
-    /// Whether the peer is recent enough for addressed messages on the link, and for signatures.
-    pub(super) has_direct_stream: bool,
     /// Whether the peer has a grace, and so expects to return from an outage.
     pub(super) has_grace: bool,
 }
@@ -115,10 +112,10 @@ pub(super) trait FrameChannel {
 
 /// The links, as end-to-end delivery sees them.
 pub(super) trait FrameLinks {
-    /// Returns the encrypted links that are up, in the order of their ids.
+    /// Returns the links that are up, in the order of their ids.
     fn open_links(&self) -> Vec<OpenLink>;
 
-    /// Returns the link's frames, unless its peer is too old for them.
+    /// Returns the link's frames, if it is up.
     fn frames(&mut self, id: LinkId) -> Option<&mut dyn FrameChannel>;
 
     /// Returns an uptime that the link's peer has sent outside the streams, and when it arrived.
@@ -143,27 +140,24 @@ pub(super) trait FrameLinks {
 
 /// The links, as messages see them. A link that is missing or not up takes and gives nothing.
 pub(super) trait LinkChannels: FrameLinks {
-    /// Sends an unreliable message that is for the link's peer alone.
-    fn send_unreliable(&mut self, id: LinkId, bytes: &[u8]);
+    fn poll_datagram(&mut self, id: LinkId) -> Option<Bytes>;
 
-    fn poll_datagram(&mut self, id: LinkId) -> Option<LinkDatagram>;
-
-    /// Takes as many hop-by-hop messages from the queue as the link has room for.
-    fn send_messages(&mut self, id: LinkId, queue: &mut SendQueue);
-
-    /// Removes the messages that the peer has acknowledged from the queue.
-    fn read_acks(&mut self, id: LinkId, queue: &mut SendQueue);
-
-    /// Takes the next hop-by-hop message, if it has arrived and `may_pass`.
-    fn take_message(
-        &mut self,
-        id: LinkId,
-        may_pass: impl FnOnce(&ReliableMessage) -> bool,
-    ) -> Option<ReliableMessage>;
-
-    /// Returns an encrypted link's round-trip time, and its recent share of lost packets.
+    /// Returns a link's round-trip time, and its recent share of lost packets.
     fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)>;
 
-    /// Ends a round of [`Self::take_message`], and acknowledges what it has taken.
-    fn acknowledge(&mut self, id: LinkId, has_accepted: bool);
+    /// Returns the congestion window of a neighbour's link, in bytes.
+    fn window(&mut self, part: Part) -> Option<u64>;
+
+    /// Sends a message to a neighbour alone. Returns false if the link has no room for it.
+    fn send_message(&mut self, part: Part, bytes: &[u8]) -> bool;
+
+    /// Returns how many such messages the neighbour has accepted on this link, if that is news.
+    fn poll_ack(&mut self, part: Part) -> Option<u32>;
+
+    /// Takes and acknowledges a neighbour's next message, if it has arrived and `may_pass`.
+    fn take_message(
+        &mut self,
+        part: Part,
+        may_pass: impl FnOnce() -> bool,
+    ) -> Option<NeighbourMessage>;
 }

@@ -22,8 +22,6 @@ use crate::{
 /// An event for the state machine.
 #[derive(Debug)]
 pub(crate) enum Input<'a> {
-    /// The application sends a broadcast hop by hop.
-    HopByHop(&'a [u8]),
     /// The application sends a message end to end, to one member or to all.
     Reliable(SubmittedMessage),
     /// The application sends an unreliable message to one member or to all.
@@ -52,7 +50,7 @@ pub(crate) enum Input<'a> {
     /// A message, or a decoding error, arrived on a connection.
     Received { connection: ConnectionId, decoded: Result<Object, WireError> },
     /// The application sends a message to a neighbour.
-    Send { part: Part, bytes: &'a [u8], reliable: bool },
+    ToNeighbour { part: Part, bytes: Vec<u8> },
     /// The result of `Action::Discover`.
     Discovered(io::Result<ServiceRoute>),
     /// The host's own addresses, found with each `Action::Discover`.

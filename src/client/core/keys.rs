@@ -60,8 +60,6 @@ pub(super) struct Certified {
     pub(super) certificate: MemberCertificate,
     /// When the node asked, which was before the certificate was issued.
     pub(super) requested_at: Instant,
-    /// Whether the chain's join policy demands strict mode.
-    pub(super) is_strict: bool,
 }
 
 /// What the service knows about another member's keys.

@@ -11,7 +11,7 @@
 //! | [`messaging`] | how messages travel |
 //!
 //! No part names [`Core`] or another part; `tests/tidy` checks that. They share only the types of
-//! [`action`], [`channel`], [`keys`], [`network`], [`queue`] and [`random`]. `Core` routes their
+//! [`action`], [`channel`], [`keys`], [`network`] and [`random`]. `Core` routes their
 //! events, and runs them in the order that [`Core::drive`] states.
 
 pub(super) mod action;
@@ -24,7 +24,6 @@ pub(super) mod link;
 pub(super) mod linkless;
 pub(super) mod messaging;
 pub(super) mod network;
-mod queue;
 mod random;
 pub(super) mod service;
 mod shutdown;
@@ -36,10 +35,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 pub use self::shutdown::CloseMode;
 use self::{
     action::{Action, MemberQueryId, RoomCallId},
-    channel::{LinkChannels as _, LinkId},
+    channel::LinkId,
     link::{
         LinkEvent, Links,
-        datagram::auth::NodeKey,
         quic::TransportOptions,
         spec::{LinkRole, LinkSpec},
     },
@@ -75,8 +73,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// What is fixed for a node's lifetime.
 pub(super) struct NodeSettings {
     pub(super) join: JoinSettings,
-    /// The key pair whose public half is in the credentials.
-    pub(super) key: NodeKey,
     pub(super) transport: TransportOptions,
     /// The networks that links stay out of.
     pub(super) excluded: Arc<[IpNetwork]>,
@@ -119,7 +115,6 @@ impl Core {
                 Arc::clone(&rng),
             ),
             links: Links::new(
-                settings.key,
                 &settings.join.keys,
                 settings.transport,
                 settings.excluded,
@@ -141,22 +136,18 @@ impl Core {
         self.set_time(now);
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
-            Input::HopByHop(bytes) => messaging.broadcast_hop_by_hop(bytes),
             Input::Reliable(message) => messaging.step(StepInput::Reliable(message), links),
             Input::Unreliable { to, bytes } => {
                 messaging.step(StepInput::Unreliable { to, bytes }, links)
             }
-            Input::Send { part, bytes, reliable: true } => messaging.send_to_neighbour(part, bytes),
-            Input::Send { part, bytes, reliable: false } => {
-                links.send_unreliable(part.into(), bytes)
-            }
+            Input::ToNeighbour { part, bytes } => messaging.send_to_neighbour(part, bytes),
             Input::Close { mode, linger } => {
                 shutdown.close(mode, linger, now);
                 messaging.close();
             }
             Input::Datagram { socket, from, bytes } => {
                 if !service.handle_datagram(socket, from, bytes) {
-                    links.handle_datagram(socket, from, bytes, &service.network());
+                    links.handle_datagram(socket, from, bytes);
                 }
             }
             Input::RelayReceived { channel, bytes } => links.handle_relay_bytes(channel, bytes),
@@ -323,15 +314,18 @@ impl Core {
 
     fn route_service_event(&mut self, event: ServiceEvent) {
         match event {
-            ServiceEvent::Act(action) => self.actions.push(action),
+            ServiceEvent::Act(action) => {
+                if let Action::AnswerQuery { result: Ok(answer), .. } = &action {
+                    self.messaging.handle_member_list(answer.host.id, &answer.members);
+                }
+                self.actions.push(action);
+            }
             ServiceEvent::Status(status) => self.emit(NodeEvent::Status(self.with_links(status))),
             ServiceEvent::Welcomed(certified) => {
-                let id = Some(certified.certificate.member);
-                self.links.set_certified_id(id);
+                self.links.set_id(certified.certificate.member);
                 self.links.set_grace(self.service.has_grace());
                 self.links.handle_new_session();
-                let certified = Some(certified);
-                self.step_messaging(StepInput::Welcome { id, has_presence: true, certified });
+                self.step_messaging(StepInput::Welcome(certified));
             }
             ServiceEvent::Pong { time, requested_at } => {
                 self.messaging.handle_pong(time, requested_at)
@@ -344,18 +338,19 @@ impl Core {
             }
             ServiceEvent::Presence(reply) => self.step_messaging(StepInput::Presence(reply)),
             ServiceEvent::Introduced { part, peer } => {
-                self.links.open(neighbour_link(part), peer, true, &self.service.network());
+                self.links.open(neighbour_link(part), peer, &self.service.network());
             }
             ServiceEvent::Renewed { part, is_new } => self.links.reintroduce(part.into(), is_new),
             ServiceEvent::Unusable { part, peer } => {
-                let cause = "it is a plain JSON client; `EMNetChain cluster upgrade` separates them from nodes";
+                let cause = "it is a plain JSON client; `EMNetChain cluster upgrade` separates \
+                    them from nodes";
                 self.report_unreachable(part, &peer, cause);
             }
             ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
             ServiceEvent::FailureNearby => self.links.rouse_neighbour_links(),
             ServiceEvent::Withdrawn { part, is_member } => {
-                self.links.withdraw(part.into(), is_member, &self.service.network());
+                self.links.withdraw(part.into(), is_member);
             }
             ServiceEvent::GivenUp { part } => self.links.abandon(part.into()),
             ServiceEvent::Beyond { part, beyond } => {
@@ -401,7 +396,7 @@ impl Core {
             }
             LinkEvent::Up { id: Neighbour(part), peer, info } => {
                 self.service.handle_link_path(part, info.path);
-                self.messaging.handle_link_up(part, peer.id.parse().ok(), info.is_encrypted);
+                self.messaging.handle_link_up(part, peer.id.parse().ok());
                 self.emit(NodeEvent::Up { part, peer });
                 self.emit(NodeEvent::Link { part, info });
                 self.clear_unreachable(part);
@@ -413,12 +408,6 @@ impl Core {
             LinkEvent::Bypass { id: Neighbour(part), is_bypassing } => {
                 self.service.handle_link_bypass(part, is_bypassing);
             }
-            LinkEvent::Readable { id: Neighbour(part) } => {
-                self.messaging.receive_from(part, !self.shutdown.is_open(), &mut self.links);
-            }
-            LinkEvent::Restarted { id: Neighbour(part) } => {
-                self.emit(NodeEvent::Down { part, why: Loss::Restarted });
-            }
             LinkEvent::Unreachable { id: Neighbour(part), peer, cause } => {
                 self.report_unreachable(part, &peer, &cause);
             }
@@ -426,8 +415,6 @@ impl Core {
             | LinkEvent::Up { id: Member(_), .. }
             | LinkEvent::Path { id: Member(_), .. }
             | LinkEvent::Bypass { id: Member(_), .. }
-            | LinkEvent::Readable { id: Member(_) }
-            | LinkEvent::Restarted { id: Member(_) }
             | LinkEvent::Unreachable { id: Member(_), .. }
             | LinkEvent::Closed { id: Member(_), .. }
             | LinkEvent::Abandoned { id: Member(_) } => {}
@@ -555,10 +542,6 @@ impl Core {
 
     pub(super) fn try_flush(&mut self, mark: FlushMark) -> bool {
         self.messaging.try_flush(mark)
-    }
-
-    pub(super) fn take_undelivered(&mut self) -> [u64; 2] {
-        self.messaging.take_undelivered()
     }
 
     pub(super) fn multicast_mark(&self) -> u64 {

@@ -1,15 +1,12 @@
-//! The node's own addresses, and what two addresses reveal about the path between them.
+//! The node's own addresses, as its dealings with the service have shown them.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
 };
 
-use crate::{
-    base::ids::{Endpoint, Sides},
-    wire::{AddressPolicy, Forbidden, allow},
-};
+use crate::base::ids::Sides;
 
 /// What the node has learnt of its network by talking to the service.
 #[derive(Clone, Copy, Debug)]
@@ -46,50 +43,4 @@ pub(super) struct SocketView {
     /// The address to announce, once it is known, and whether STUN has confirmed it.
     pub(super) address: Option<SocketAddr>,
     pub(super) is_confirmed: bool,
-}
-
-/// Explains, from the two announced addresses, why no datagram may get through.
-pub(super) fn likely_cause(own: IpAddr, peer: IpAddr) -> &'static str {
-    if own.is_ipv4() != peer.is_ipv4() {
-        "it uses the other address family; the nodes of a chain must all use IPv4, or all IPv6"
-    } else if own.is_loopback() != peer.is_loopback() {
-        "one of the two nodes joined by a loopback address, which other hosts cannot reach; join \
-         by the service's network address"
-    } else if is_private(own) != is_private(peer) {
-        "one of the two nodes announced a private address; both must reach the service and its \
-         STUN port by a public address"
-    } else if own == peer && !is_private(own) {
-        "both nodes are behind the same NAT, which may not support hairpinning"
-    } else if is_private(own) && own != peer {
-        "its private address may be in another network, a firewall drops UDP, or it has exited"
-    } else {
-        "a NAT or firewall may drop UDP between the two nodes, or it has exited"
-    }
-}
-
-/// Uses the service's definition: an address that a public source may not announce.
-pub(super) fn is_private(ip: IpAddr) -> bool {
-    let public = Ipv4Addr::new(192, 0, 2, 1).into();
-    allow(AddressPolicy::Any, public, &Endpoint { ip, port: 1 }) == Err(Forbidden::Inside)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn both_ends_name_the_same_cause() {
-        for (one, other, cause) in [
-            ("192.0.2.1", "2001:db8::1", "address family"),
-            ("127.0.0.1", "10.0.0.1", "loopback"),
-            ("192.0.2.1", "10.0.0.1", "announced a private address"),
-            ("10.0.0.1", "192.168.0.1", "another network"),
-            ("192.0.2.1", "192.0.2.1", "hairpinning"),
-            ("192.0.2.1", "203.0.113.1", "NAT or firewall"),
-        ] {
-            let [one, other] = [one, other].map(|ip| ip.parse().unwrap());
-            assert!(likely_cause(one, other).contains(cause), "{one} {other}");
-            assert_eq!(likely_cause(one, other), likely_cause(other, one));
-        }
-    }
 }

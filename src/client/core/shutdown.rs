@@ -8,7 +8,7 @@ use crate::base::clock::Instant;
 /// Timeout for BYE, which the service sends once the leave is durable.
 const BYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The leave datagram is sent this many times, because it may be lost.
+/// The links' close is sent this many times, because it may be lost.
 const LEAVE_COPIES: u32 = 3;
 const LEAVE_INTERVAL: Duration = Duration::from_millis(40);
 
@@ -33,7 +33,7 @@ pub(super) enum ShutdownState {
     AwaitingWelcome { mode: CloseMode, by: Instant },
     /// LEAVE was sent.
     AwaitingBye { by: Instant },
-    /// Sending leave datagrams; `sent` counts them.
+    /// Closing the links repeatedly; `sent` counts them.
     Notifying { sent: u32, next_at: Instant },
     /// The node has stopped.
     Closed,
@@ -87,7 +87,7 @@ impl ShutdownState {
         let (next, step) = match *self {
             Self::AwaitingWelcome { mode, by } if !is_joining || now >= by => {
                 match mode {
-                    // A leave datagram would make the neighbours close the gap before a restart.
+                    // Closing the links would make the neighbours close the gap before a restart.
                     CloseMode::Detach => (Self::Closed, ShutdownStep::Stop),
                     CloseMode::Leave if has_session => {
                         (Self::AwaitingBye { by: now + BYE_TIMEOUT }, ShutdownStep::SendLeave)

@@ -24,12 +24,11 @@ use crate::{
     },
 };
 
-/// A command of hop-by-hop delivery. These wait while a side's send queue is full.
+/// A command about the messages for a neighbour. These wait while a side's send queue is full.
 #[derive(Debug)]
-pub(crate) enum NodeCommand {
-    Broadcast(Vec<u8>),
+pub(crate) enum NeighbourCommand {
+    Send { part: Part, bytes: Vec<u8> },
     Flush(oneshot::Sender<()>),
-    Send { part: Part, bytes: Vec<u8>, reliable: bool },
 }
 
 /// A command of end-to-end delivery. The task takes these at once, because the calls have
@@ -50,13 +49,11 @@ pub(crate) struct UnreliableCommand {
 /// State that the task shares with the application's handles.
 #[derive(Debug)]
 pub(crate) struct NodeShared {
-    /// Dropped hop-by-hop messages of tail and head that no flush has reported yet.
-    pub(crate) undelivered: [AtomicU64; 2],
-    /// The same for end-to-end messages.
+    /// The failures of reliable messages that no flush has reported yet.
     pub(crate) losses: Mutex<LossTally>,
     /// The failures of addressed messages that no flush for their recipient has reported yet.
     pub(crate) recipient_losses: Mutex<RecipientLosses>,
-    /// Set when all three are final.
+    /// Set when both are final.
     pub(crate) finished: watch::Receiver<bool>,
     /// Set before the task drops its channels, so that every call which then fails finds it.
     pub(crate) has_crashed: AtomicBool,
@@ -74,11 +71,6 @@ pub(crate) struct NodeShared {
 }
 
 impl NodeShared {
-    /// Returns the dropped hop-by-hop messages of tail and head since the last call.
-    pub(crate) fn take_undelivered(&self) -> [u64; 2] {
-        self.undelivered.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
-    }
-
     pub(crate) fn with_losses<T>(&self, act: impl FnOnce(&mut LossTally) -> T) -> T {
         act(&mut mutex::lock(&self.losses))
     }

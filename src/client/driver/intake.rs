@@ -1,10 +1,8 @@
 //! Passes the application's commands to the core as it has room for them, and answers flushes.
 
-use std::sync::atomic::Ordering;
-
 use tokio::sync::{mpsc, oneshot};
 
-use super::commands::{NodeCommand, NodeShared, ReliableCommand, UnreliableCommand};
+use super::commands::{NeighbourCommand, NodeShared, ReliableCommand, UnreliableCommand};
 use crate::{
     base::{clock, mutex},
     client::core::{Core, FlushMark, Input, messaging::RecipientFlush},
@@ -16,37 +14,36 @@ const COMMANDS_PER_TURN: usize = 128;
 /// The task's ends of the command channels.
 #[derive(Debug)]
 pub(crate) struct CommandIntake {
-    hop_by_hop: mpsc::Receiver<NodeCommand>,
+    neighbour: mpsc::Receiver<NeighbourCommand>,
     reliable: mpsc::UnboundedReceiver<ReliableCommand>,
     unreliable: mpsc::Receiver<UnreliableCommand>,
-    /// Flushes that wait for this many end-to-end messages. They then become `link_flushes`,
-    /// because some may be queued for an older neighbour.
+    /// Flushes that wait for this many end-to-end messages.
     chain_flushes: Vec<(u64, oneshot::Sender<()>)>,
-    link_flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
+    neighbour_flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
     recipient_flushes: Vec<(RecipientFlush, oneshot::Sender<()>)>,
 }
 
 /// A command of any kind.
 #[derive(Debug)]
 pub(super) enum AnyCommand {
-    HopByHop(NodeCommand),
+    Neighbour(NeighbourCommand),
     Reliable(ReliableCommand),
     Unreliable(UnreliableCommand),
 }
 
 impl CommandIntake {
     pub(crate) fn new(
-        hop_by_hop: mpsc::Receiver<NodeCommand>,
+        neighbour: mpsc::Receiver<NeighbourCommand>,
         reliable: mpsc::UnboundedReceiver<ReliableCommand>,
         unreliable: mpsc::Receiver<UnreliableCommand>,
     ) -> Self {
-        let (chain_flushes, link_flushes) = (Vec::new(), Vec::new());
+        let (chain_flushes, neighbour_flushes) = (Vec::new(), Vec::new());
         Self {
-            hop_by_hop,
+            neighbour,
             reliable,
             unreliable,
             chain_flushes,
-            link_flushes,
+            neighbour_flushes,
             recipient_flushes: Vec::new(),
         }
     }
@@ -54,8 +51,8 @@ impl CommandIntake {
     /// Waits for a command that the core has room for. This method is cancel safe.
     pub(super) async fn next(&mut self, core: &Core) -> Option<AnyCommand> {
         tokio::select! {
-            Some(it) = self.hop_by_hop.recv(), if core.has_capacity() => {
-                Some(AnyCommand::HopByHop(it))
+            Some(it) = self.neighbour.recv(), if core.has_capacity() => {
+                Some(AnyCommand::Neighbour(it))
             }
             Some(it) = self.reliable.recv() => Some(AnyCommand::Reliable(it)),
             Some(it) = self.unreliable.recv() => Some(AnyCommand::Unreliable(it)),
@@ -70,8 +67,8 @@ impl CommandIntake {
         if let Ok(command) = self.reliable.try_recv() {
             return Some(AnyCommand::Reliable(command));
         }
-        let command = (is_forced || core.has_capacity()).then(|| self.hop_by_hop.try_recv().ok());
-        command.flatten().map(AnyCommand::HopByHop)
+        let command = (is_forced || core.has_capacity()).then(|| self.neighbour.try_recv().ok());
+        command.flatten().map(AnyCommand::Neighbour)
     }
 
     /// Handles a command and those waiting behind it, so that their messages share packets.
@@ -86,7 +83,7 @@ impl CommandIntake {
     /// Accepts no more commands.
     pub(crate) fn close(&mut self, shared: &NodeShared) {
         shared.send_budget.close();
-        self.hop_by_hop.close();
+        self.neighbour.close();
         self.reliable.close();
         self.unreliable.close();
     }
@@ -102,14 +99,11 @@ impl CommandIntake {
     fn handle(&mut self, command: AnyCommand, core: &mut Core) {
         let now = clock::now();
         match command {
-            AnyCommand::HopByHop(NodeCommand::Broadcast(bytes)) => {
-                core.handle(Input::HopByHop(&bytes), now);
+            AnyCommand::Neighbour(NeighbourCommand::Flush(done)) => {
+                self.neighbour_flushes.push((core.flush_mark(), done));
             }
-            AnyCommand::HopByHop(NodeCommand::Flush(done)) => {
-                self.link_flushes.push((core.flush_mark(), done));
-            }
-            AnyCommand::HopByHop(NodeCommand::Send { part, bytes, reliable }) => {
-                core.handle(Input::Send { part, bytes: &bytes, reliable }, now);
+            AnyCommand::Neighbour(NeighbourCommand::Send { part, bytes }) => {
+                core.handle(Input::ToNeighbour { part, bytes }, now);
             }
             AnyCommand::Reliable(ReliableCommand::Send(message)) => {
                 core.handle(Input::Reliable(message), now);
@@ -128,19 +122,15 @@ impl CommandIntake {
 
     /// Publishes the losses so far, and answers the flushes that have nothing left to wait for.
     pub(super) fn complete_flushes(&mut self, core: &mut Core, shared: &NodeShared) {
-        let mark = core.flush_mark();
         let settled = (self.chain_flushes)
             .extract_if(.., |(count, done)| done.is_closed() || core.try_flush_multicast(*count));
-        self.link_flushes.extend(settled.map(|(_, done)| (mark, done)));
-        let complete = (self.link_flushes)
+        let mut complete = Vec::from_iter(settled.map(|(_, done)| done));
+        let acknowledged = (self.neighbour_flushes)
             .extract_if(.., |(mark, done)| done.is_closed() || core.try_flush(*mark));
-        let mut complete = Vec::from_iter(complete.map(|(_, done)| done));
+        complete.extend(acknowledged.map(|(_, done)| done));
         let confirmed = (self.recipient_flushes)
             .extract_if(.., |(flush, done)| done.is_closed() || core.try_flush_to(flush));
         complete.extend(confirmed.map(|(_, done)| done));
-        for (total, count) in shared.undelivered.iter().zip(core.take_undelivered()) {
-            total.fetch_add(count, Ordering::Relaxed);
-        }
         shared.with_losses(|losses| losses.add(core.take_losses()));
         mutex::lock(&shared.recipient_losses).add(core.take_recipient_losses());
         for done in complete {

@@ -9,9 +9,8 @@ use std::{
 
 use tokio::{sync::Notify, task::coop};
 
-use super::events::EventSink;
 use crate::{
-    base::{clock::Instant, ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
+    base::{ids::MemberId, limits::RELIABLE_BYTES_MAX, mutex},
     client::{core::ReaderSpace, node_event::NodeEvent},
 };
 
@@ -109,17 +108,18 @@ impl UnreadEvents {
     }
 }
 
-/// The sink of a `Node`.
+/// The task's end of the queue.
 #[derive(Debug)]
-struct NodeSink {
+pub(crate) struct NodeSink {
     unread: Arc<Mutex<UnreadEvents>>,
     capacity: usize,
     /// The events that the reader has yet to be told of.
     dropped: u64,
 }
 
-impl EventSink for NodeSink {
-    fn room(&mut self, is_overdue: bool, _now: Instant) -> ReaderSpace {
+impl NodeSink {
+    /// Returns how much the queue takes. `is_overdue` if it has been full for too long.
+    pub(super) fn room(&mut self, is_overdue: bool) -> ReaderSpace {
         let mut room = ReaderSpace::UNLIMITED;
         let unread = mutex::lock(&self.unread);
         // Otherwise the application has dropped its node, which is leaving.
@@ -129,7 +129,6 @@ impl EventSink for NodeSink {
         }
         drop(unread);
         room.is_stalled = room.is_full() && is_overdue;
-        room.is_behind = room.is_full() && !is_overdue;
         if !room.is_full() && self.dropped > 0 {
             let messages = std::mem::take(&mut self.dropped);
             self.emit(NodeEvent::Gap { from: None, messages }, false);
@@ -137,7 +136,7 @@ impl EventSink for NodeSink {
         room
     }
 
-    fn emit(&mut self, event: NodeEvent, is_stalled: bool) {
+    pub(super) fn emit(&mut self, event: NodeEvent, is_stalled: bool) {
         let mut unread = mutex::lock(&self.unread);
         if unread.is_closed {
             return;
@@ -154,7 +153,7 @@ impl EventSink for NodeSink {
         } else if (is_stalled && matches!(event, NodeEvent::Message { .. }))
             || (is_over && !matches!(event, NodeEvent::Refused(_)))
         {
-            // The core accepts hop-by-hop messages for a stalled reader, to keep the link.
+            // The core accepts a neighbour's messages for a stalled reader, to keep the link.
             self.dropped += 1;
         } else {
             unread.reliable.push(number, event);
@@ -189,13 +188,10 @@ pub(crate) struct NodeEventReceiver {
 
 impl NodeEventReceiver {
     /// Returns both ends of a new queue.
-    pub(crate) fn channel(
-        capacity: usize,
-        signals: Arc<ReaderSignals>,
-    ) -> (Box<dyn EventSink>, Self) {
+    pub(crate) fn channel(capacity: usize, signals: Arc<ReaderSignals>) -> (NodeSink, Self) {
         let unread = Arc::default();
         let sink = NodeSink { unread: Arc::clone(&unread), capacity: capacity.max(1), dropped: 0 };
-        (Box::new(sink), Self { unread, signals })
+        (sink, Self { unread, signals })
     }
 
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
@@ -241,7 +237,7 @@ mod tests {
     use std::future::poll_fn;
 
     use super::*;
-    use crate::base::{clock, ids::MemberIdExt as _};
+    use crate::base::ids::MemberIdExt as _;
 
     /// How many messages of [`message`] make 1 MiB.
     const MIB: u32 = 1024;
@@ -282,13 +278,13 @@ mod tests {
     fn unreliable_messages_take_no_room_and_pass_a_stalled_queue_without_a_gap() {
         let (mut sink, mut reader) = NodeEventReceiver::channel(1, Arc::default());
         sink.emit(message(0, false), false);
-        assert!(!sink.room(false, clock::now()).is_full());
+        assert!(!sink.room(false).is_full());
         sink.emit(message(1, true), false);
-        assert!(sink.room(true, clock::now()).is_stalled);
+        assert!(sink.room(true).is_stalled);
         sink.emit(message(2, true), true);
         sink.emit(message(3, false), true);
         assert_eq!(read_all(&mut reader), [message(0, false), message(1, true), message(3, false)]);
-        sink.room(false, clock::now());
+        sink.room(false);
         assert_eq!(read_all(&mut reader), [NodeEvent::Gap { from: None, messages: 1 }]);
     }
 

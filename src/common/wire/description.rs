@@ -57,10 +57,8 @@ pub struct LinkDescription {
     /// unused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grace: bool,
-    /// The milliseconds since this end's process started. An older node omits them, and is sent no
-    /// further readings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub uptime: Option<u64>,
+    /// The milliseconds since this end's process started.
+    pub uptime: u64,
 }
 
 /// The addresses and credentials with which a link's end creates a TURN allocation.
@@ -89,10 +87,10 @@ impl LinkDescription {
         let mut this: Self = serde_json::from_str(text).ok()?;
         this.hosts.truncate(HOSTS_MAX);
         this.allocations.truncate(ALLOCATIONS_MAX);
-        this.uptime = this.uptime.filter(|uptime| *uptime < 1 << 48);
         this.relay = this.relay.and_then(RelayTicket::validated);
         let is_ice_text = |text: &str| is_credential(text) && !text.contains(':');
-        (is_ice_text(&this.ufrag) && is_ice_text(&this.pwd)).then_some(this)
+        (is_ice_text(&this.ufrag) && is_ice_text(&this.pwd) && this.uptime < 1 << 48)
+            .then_some(this)
     }
 
     pub fn encode(&self) -> String {
@@ -150,7 +148,7 @@ mod tests {
             round: u32::MAX,
             rtc: None,
             grace: true,
-            uptime: Some((1 << 48) - 1),
+            uptime: (1 << 48) - 1,
         }
     }
 

@@ -7,22 +7,24 @@
 //! | kind | frame | body |
 //! |---|---|---|
 //! | `m` | message | the payload |
-//! | `b` | broadcast | origin (8 bytes), count (8 bytes), the payload |
+//! | `b` | unsigned broadcast | up to 1,216 bytes, which are discarded |
 //! | `a` | acknowledgement | the number of messages accepted so far, modulo 2³² (4 bytes) |
 //!
-//! A QUIC datagram is a kind and a body. `d` is an unreliable message; unknown kinds are ignored.
+//! A QUIC datagram is a kind and a body. `t` is a clock reading; unknown kinds are ignored.
 //! [`super::multicast`] has the kinds of end-to-end delivery.
 
-use super::link::BroadcastId;
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 
 const HEADER_BYTES: usize = 5;
-const BROADCAST_ID_BYTES: usize = 16;
+const UNSIGNED_BYTES_MAX: usize = 16 + LINK_MESSAGE_BYTES_MAX;
 
-/// A frame on a stream.
+/// A frame on the two streams that carry messages for the neighbour alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamFrame<'a> {
-    Message { broadcast: Option<BroadcastId>, bytes: &'a [u8] },
+    Message(&'a [u8]),
+    /// A node of 0.7.0 forwards this for a plain JSON neighbour. It cannot be skipped like an
+    /// unknown frame, because its writer counts it among the messages to be acknowledged.
+    Unsigned,
     Ack(u32),
 }
 
@@ -33,28 +35,19 @@ pub struct MalformedFrame;
 impl<'a> StreamFrame<'a> {
     /// Appends the frame to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        let mut put = |kind: u8, parts: &[&[u8]]| {
-            put_frame(out, kind, |out| parts.iter().for_each(|part| out.extend_from_slice(part)));
-        };
+        let mut put = |kind, body: &[u8]| put_frame(out, kind, |out| out.extend_from_slice(body));
         match *self {
-            Self::Message { broadcast: None, bytes } => put(b'm', &[bytes]),
-            Self::Message { broadcast: Some(id), bytes } => {
-                put(b'b', &[&id.origin.to_be_bytes(), &id.count.to_be_bytes(), bytes]);
-            }
-            Self::Ack(count) => put(b'a', &[&count.to_be_bytes()]),
+            Self::Message(bytes) => put(b'm', bytes),
+            Self::Unsigned => put(b'b', &[]),
+            Self::Ack(count) => put(b'a', &count.to_be_bytes()),
         }
     }
 
     pub fn parse(kind: u8, body: &'a [u8]) -> Option<Self> {
         Some(match kind {
             b'a' => Self::Ack(u32::from_be_bytes(body.try_into().ok()?)),
-            b'b' => {
-                let (origin, rest) = body.split_first_chunk()?;
-                let (count, bytes) = rest.split_first_chunk()?;
-                let (origin, count) = (u64::from_be_bytes(*origin), u64::from_be_bytes(*count));
-                Self::Message { broadcast: Some(BroadcastId { origin, count }), bytes }
-            }
-            b'm' => Self::Message { broadcast: None, bytes: body },
+            b'b' => Self::Unsigned,
+            b'm' => Self::Message(body),
             _ => return None,
         })
     }
@@ -63,7 +56,7 @@ impl<'a> StreamFrame<'a> {
     pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'a' => Some(4),
-            b'b' => Some(BROADCAST_ID_BYTES + LINK_MESSAGE_BYTES_MAX),
+            b'b' => Some(UNSIGNED_BYTES_MAX),
             b'm' => Some(LINK_MESSAGE_BYTES_MAX),
             _ => None,
         }
@@ -128,16 +121,6 @@ impl FrameDecoder {
     }
 }
 
-/// Returns the QUIC datagram that carries an unreliable message.
-pub fn encode_unreliable(bytes: &[u8]) -> Vec<u8> {
-    [b"d", bytes].concat()
-}
-
-/// Returns the unreliable message in a QUIC datagram, if it holds one.
-pub fn parse_unreliable(datagram: &[u8]) -> Option<&[u8]> {
-    datagram.strip_prefix(b"d").filter(|bytes| bytes.len() <= LINK_MESSAGE_BYTES_MAX)
-}
-
 /// Returns the QUIC datagram that carries a process's uptime. It omits leading zeros, because an
 /// idle link sends little else.
 pub fn encode_clock(uptime: u64) -> Vec<u8> {
@@ -155,9 +138,7 @@ mod tests {
     use super::*;
     use crate::fuzz::{Target, pieces};
 
-    const KNOWN: &[u8] = b"m\0\0\0\x02hi\
-        b\0\0\0\x11\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01!\
-        a\0\0\0\x04\0\0\x01\x02";
+    const KNOWN: &[u8] = b"m\0\0\0\x02hia\0\0\0\x04\0\0\x01\x02";
 
     impl FrameDecoder {
         fn next(&mut self) -> Result<Option<StreamFrame<'_>>, MalformedFrame> {
@@ -189,18 +170,11 @@ mod tests {
     fn frames_have_the_specified_bytes() {
         let mut decoder = FrameDecoder::default();
         decoder.push(KNOWN);
-        let broadcast = Some(BroadcastId { origin: 7, count: 1 });
-        for frame in [
-            StreamFrame::Message { broadcast: None, bytes: b"hi" },
-            StreamFrame::Message { broadcast, bytes: b"!" },
-            StreamFrame::Ack(258),
-        ] {
+        decoder.push(b"b\0\0\0\x11\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x01!");
+        for frame in [StreamFrame::Message(b"hi"), StreamFrame::Ack(258), StreamFrame::Unsigned] {
             assert_eq!(decoder.next(), Ok(Some(frame)));
         }
         assert_eq!(recode(&[KNOWN]), (KNOWN.to_vec(), Ok(())));
-        assert_eq!(parse_unreliable(&encode_unreliable(b"x")), Some(&b"x"[..]));
-        assert_eq!(parse_unreliable(b"ex"), None);
-        assert_eq!(parse_unreliable(&encode_unreliable(&[0; 1201])), None);
     }
 
     #[test]
@@ -211,7 +185,7 @@ mod tests {
 
     #[test]
     fn impossible_lengths_are_errors() {
-        for stream in [&b"m\0\0\x04\xb1"[..], b"b\0\0\0\x01x", b"a\0\0\0\x01x", b"a\0\0\0\x05"] {
+        for stream in [&b"m\0\0\x04\xb1"[..], b"b\0\0\x04\xc1", b"a\0\0\0\x01x", b"a\0\0\0\x05"] {
             assert_eq!(recode(&[stream]), (Vec::new(), Err(MalformedFrame)));
         }
     }
@@ -224,7 +198,6 @@ mod tests {
             let (frames, result) = recode(&[input]);
             assert_eq!(recode(&pieces(input, chance)), (frames.clone(), result));
             assert_eq!(recode(&[&frames]), (frames.clone(), Ok(())));
-            assert!(parse_unreliable(input).is_none_or(|bytes| encode_unreliable(bytes) == input));
             result.is_ok() && !frames.is_empty()
         });
     }

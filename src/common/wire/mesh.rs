@@ -10,8 +10,8 @@ use super::{
     certificate::{Signature, take_array},
     frames::put_frame,
     multicast::{
-        CHUNK_BYTES, ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, LossReport,
-        MessageChunk, MessageKind, MessageLogId,
+        CHUNK_BYTES, ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageChunk,
+        MessageKind, MessageLogId,
     },
     routed::RoutedDatagram,
     signed::{BATCH_CHUNKS_MAX, SignedBatch, chunk_digest},
@@ -26,9 +26,6 @@ pub const SMALL_ROOM_MAX: usize = 16;
 
 /// The size in bytes of the longest message that may bypass the chain.
 pub const SMALL_MESSAGE_BYTES_MAX: usize = CHUNK_BYTES;
-
-/// The same for a peer that takes no part in trees. It would close the link on a longer message.
-pub const OLDER_SMALL_MESSAGE_BYTES_MAX: usize = 4096;
 
 /// The most payload bytes in one [`FanOutFrame`].
 const FAN_OUT_PAYLOAD_MAX: usize = CHUNK_BYTES;
@@ -66,8 +63,6 @@ fn take_number(body: &mut &[u8]) -> Option<u64> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReportedNeighbour {
     Nobody,
-    /// The neighbour has only the datagram protocol.
-    Legacy,
     /// The neighbour has presented no valid certificate.
     Unidentified,
     /// An identified member. The log id distinguishes its process from the member's earlier
@@ -82,7 +77,6 @@ pub(super) fn put_report(out: &mut Vec<u8>, report: &NeighbourReport) {
     for neighbour in report.iter().flat_map(Sides::iter) {
         match neighbour {
             ReportedNeighbour::Nobody => out.put_u8(0),
-            ReportedNeighbour::Legacy => out.put_u8(1),
             ReportedNeighbour::Unidentified => out.put_u8(2),
             ReportedNeighbour::Process(member, log) => {
                 out.put_u8(3);
@@ -99,8 +93,7 @@ pub(super) fn take_report(body: &mut &[u8]) -> Option<NeighbourReport> {
     }
     let mut take = || match body.try_get_u8().ok()? {
         0 => Some(ReportedNeighbour::Nobody),
-        1 => Some(ReportedNeighbour::Legacy),
-        2 => Some(ReportedNeighbour::Unidentified),
+        1 | 2 => Some(ReportedNeighbour::Unidentified),
         3 => {
             let member = MemberId(body.try_get_u64().ok()?);
             Some(ReportedNeighbour::Process(member, MessageLogId(body.try_get_u64().ok()?)))
@@ -114,8 +107,8 @@ impl ControlFrame {
     /// Encodes the frame for a peer that takes part in the mesh. A progress report that has no
     /// losses and covers whole messages then takes about 16 bytes instead of 53.
     pub fn encode_short(&self, out: &mut Vec<u8>) {
-        if let Self::Progress(log, LogProgress { have, acked, loss }) = self
-            && *loss == LossReport::default()
+        if let Self::Progress(log, LogProgress { have, acked, lost }) = self
+            && *lost == (0..0)
             && have.chunk() == 0
             && acked.chunk() == 0
             && acked <= have
@@ -135,7 +128,7 @@ impl ControlFrame {
         let have = take_number(body)?;
         let acked = have.checked_sub(take_number(body)?)?;
         let [have, acked] = [have, acked].map(LogOffset::of_message);
-        Some(Self::Progress(log, LogProgress { have, acked, loss: LossReport::default() }))
+        Some(Self::Progress(log, LogProgress { have, acked, lost: 0..0 }))
     }
 }
 
@@ -335,8 +328,7 @@ mod tests {
     fn progress_is_short_unless_it_reports_a_loss() {
         for (lost, length) in [(0..0, 16), (3..4, 53)] {
             let [have, acked] = [300, 298].map(LogOffset::of_message);
-            let loss = LossReport { lost, unconfirmed: 0 };
-            let frame = ControlFrame::Progress(MessageLogId(7), LogProgress { have, acked, loss });
+            let frame = ControlFrame::Progress(MessageLogId(7), LogProgress { have, acked, lost });
             let mut out = Vec::new();
             frame.encode_short(&mut out);
             assert_eq!(out.len(), length);

@@ -6,7 +6,7 @@
 //! | [`v2`] | protocol 2 |
 //! | [`chain`], [`repair`], [`emnet`] | the legacy protocol's three TCP servers |
 //! | [`stun`], [`reflector`] | address discovery over UDP |
-//! | `link`, `frames` | datagrams and QUIC streams between neighbours |
+//! | `frames` | the QUIC streams and datagrams of a link |
 //!
 //! # Framing
 //!
@@ -65,7 +65,6 @@ mod golden;
 #[cfg(feature = "client")]
 pub mod identity;
 #[cfg(feature = "client")]
-pub mod link;
 #[cfg(feature = "client")]
 pub mod members;
 #[cfg(feature = "client")]

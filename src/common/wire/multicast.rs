@@ -24,9 +24,7 @@ const PROGRESS_BYTES: usize = 48;
 /// Stands for no member: an unknown sender, or all addressees.
 const NOBODY: u64 = u64::MAX;
 
-/// Special values of the recipient field, which encode a message's kind. Older nodes drop unknown
-/// flags when they forward a message, but preserve any recipient. They treat these values as the id
-/// of some other member.
+/// Special values of the recipient field, which encode a message's kind.
 const BARRIER: u64 = NOBODY - 1;
 const SIGNED: u64 = NOBODY - 2;
 const SEALED: u64 = 1 << 62;
@@ -209,15 +207,6 @@ impl EntryFrame {
     }
 }
 
-/// The delivery failures of a log anywhere in the chain, in message numbers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LossReport {
-    /// The latest range of messages that a recipient has missed, or may have missed.
-    pub lost: Range<u64>,
-    /// Some message below this number was handed to a neighbour without end-to-end delivery.
-    pub unconfirmed: u64,
-}
-
 /// Merges `run` into `kept` if the ranges touch, and otherwise keeps the later range. The resulting
 /// end does not depend on the order of the calls.
 pub fn add_run(kept: &mut Range<u64>, run: Range<u64>) {
@@ -246,7 +235,8 @@ pub struct LogProgress {
     pub have: LogOffset,
     /// The node and all nodes beyond it have processed all entries before this position.
     pub acked: LogOffset,
-    pub loss: LossReport,
+    /// The latest range of messages that a recipient has missed, or may have missed.
+    pub lost: Range<u64>,
 }
 
 /// A frame of the control stream.
@@ -295,9 +285,9 @@ impl ControlFrame {
             put_frame(out, kind, |out| fields.iter().for_each(|field| out.put_u64(*field)));
         };
         match self {
-            Self::Progress(log, LogProgress { have, acked, loss }) => {
-                let LossReport { lost, unconfirmed } = loss;
-                put(b'p', &[log.0, have.0, acked.0, lost.start, lost.end, *unconfirmed]);
+            Self::Progress(log, LogProgress { have, acked, lost }) => {
+                // The last field is unused.
+                put(b'p', &[log.0, have.0, acked.0, lost.start, lost.end, 0]);
             }
             Self::Receipt(log, position) => put(b'r', &[log.0, position.0]),
             Self::Synced => put(b's', &[]),
@@ -332,8 +322,7 @@ impl ControlFrame {
             b'f' => Self::Fetch { log, span: first..LogOffset(next()?), age: next()? },
             _ => {
                 let acked = LogOffset(next()?);
-                let loss = LossReport { lost: next()?..next()?, unconfirmed: next()? };
-                Self::Progress(log, LogProgress { have: first, acked, loss })
+                Self::Progress(log, LogProgress { have: first, acked, lost: next()?..next()? })
             }
         })
     }

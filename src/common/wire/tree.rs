@@ -11,8 +11,8 @@ pub(super) const TREE_FRAME_BYTES_MAX: usize = 16;
 /// A frame about the broadcast trees. A log id names the sender whose tree is meant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TreeFrame {
-    /// Says that the writer understands these frames. To a neighbour, it also gives the number of
-    /// nodes beyond the writer, unless one of those nodes does not understand them.
+    /// The number of nodes beyond the writer, if the reader is its neighbour and it knows that
+    /// number. Every link gets this frame: a node of 0.7.0 prunes no peer that has not sent it.
     Beyond(Option<u8>),
     /// Asks the reader to stop forwarding the sender's broadcasts to the writer.
     Prune(MessageLogId),

@@ -1,12 +1,12 @@
-//! Offers both link protocols to messaging through one interface.
+//! Offers the links to messaging, through the traits of `channel`.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::{
-    LinkProtocol, Links,
-    ice::DataLoad,
+    Links,
+    ice::{DataLoad, IceLink},
     quic::{LinkStreams, QuicTransport},
 };
 use crate::{
@@ -14,12 +14,9 @@ use crate::{
         clock::Instant,
         ids::{MemberId, Part, PartExt as _},
     },
-    client::core::{
-        channel::{
-            FrameChannel, FrameLinks, LinkChannels, LinkDatagram, LinkId, LinkLoad, OpenLink,
-            OutStream,
-        },
-        queue::{ReliableMessage, SendQueue},
+    client::core::channel::{
+        FrameChannel, FrameLinks, LinkChannels, LinkId, LinkLoad, NeighbourMessage, OpenLink,
+        OutStream,
     },
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
@@ -60,19 +57,17 @@ impl FrameChannel for QuicTransport {
 impl FrameLinks for Links {
     fn open_links(&self) -> Vec<OpenLink> {
         let open = self.table.iter().filter_map(|entry| {
-            let LinkProtocol::Ice(link) = &entry.protocol else { return None };
+            let link = &entry.link;
             let id = entry.spec.id;
             let serial = entry.serial;
             let path = link.path()?;
             let key = link.peer_key()?;
-            let has_direct_stream = link.transport.as_ref()?.has_direct_stream();
             Some(OpenLink {
                 id,
                 serial,
                 key,
                 path,
                 is_shortcut: self.is_shortcut(id),
-                has_direct_stream,
                 has_grace: link.peer_has_grace(),
             })
         });
@@ -102,12 +97,9 @@ impl FrameLinks for Links {
     fn want(&mut self, member: MemberId) -> bool {
         self.chain_load = self.chain_load.max(DataLoad::Light);
         let mut neighbours = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
-        let neighbour = neighbours.find(|link| link.peer().id.parse() == Ok(member));
-        let is_encrypted = neighbour.map(|link| matches!(link.protocol, LinkProtocol::Ice(_)));
+        let is_neighbour = neighbours.any(|link| link.peer().id.parse() == Ok(member));
         // A link that exists may be in use, and notices a dead peer only while it is wanted.
-        is_encrypted
-            .filter(|_| self.table.get(LinkId::Member(member)).is_none())
-            .unwrap_or_else(|| Self::want(self, member))
+        is_neighbour && self.table.get(LinkId::Member(member)).is_none() || Self::want(self, member)
     }
 
     fn room_size(&self) -> Option<usize> {
@@ -120,56 +112,8 @@ impl FrameLinks for Links {
 }
 
 impl LinkChannels for Links {
-    fn send_unreliable(&mut self, id: LinkId, bytes: &[u8]) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) => {
-                if let Some(payload) = link.unreliable_payload(bytes) {
-                    self.send_payload(id, payload);
-                }
-            }
-            Some(LinkProtocol::Ice(link)) => link.send_unreliable(bytes, self.now),
-            None => {}
-        }
-    }
-
-    fn poll_datagram(&mut self, id: LinkId) -> Option<LinkDatagram> {
-        match self.table.protocol(id)? {
-            LinkProtocol::Datagram(link) => link.unreliable.take().map(LinkDatagram::Bare),
-            LinkProtocol::Ice(link) => {
-                link.open_transport()?.poll_datagram().map(LinkDatagram::Framed)
-            }
-        }
-    }
-
-    fn send_messages(&mut self, id: LinkId, queue: &mut SendQueue) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) => link.send_messages(queue, self.now),
-            Some(LinkProtocol::Ice(link)) => link.send_messages(queue, self.now),
-            None => {}
-        }
-    }
-
-    fn read_acks(&mut self, id: LinkId, queue: &mut SendQueue) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) => link.read_acks(queue, self.now),
-            Some(LinkProtocol::Ice(link)) => {
-                while let Some(count) = link.open_transport().and_then(QuicTransport::poll_ack) {
-                    queue.acknowledge(count, self.now);
-                }
-            }
-            None => {}
-        }
-    }
-
-    fn take_message(
-        &mut self,
-        id: LinkId,
-        may_pass: impl FnOnce(&ReliableMessage) -> bool,
-    ) -> Option<ReliableMessage> {
-        match self.table.protocol(id)? {
-            LinkProtocol::Datagram(link) => link.received.take(may_pass),
-            LinkProtocol::Ice(link) => link.take_message(may_pass),
-        }
+    fn poll_datagram(&mut self, id: LinkId) -> Option<Bytes> {
+        self.table.ice(id)?.open_transport()?.poll_datagram()
     }
 
     fn measure(&mut self, id: LinkId) -> Option<(Duration, f64)> {
@@ -177,15 +121,24 @@ impl LinkChannels for Links {
         Some((link.round_trip()?, link.open_transport()?.sample_loss(self.now)))
     }
 
-    fn acknowledge(&mut self, id: LinkId, has_accepted: bool) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) => {
-                if let Some(payload) = link.poll_ack(has_accepted) {
-                    self.send_payload(id, payload);
-                }
-            }
-            Some(LinkProtocol::Ice(link)) if has_accepted => link.acknowledge(),
-            Some(LinkProtocol::Ice(_)) | None => {}
-        }
+    fn window(&mut self, part: Part) -> Option<u64> {
+        Some(self.table.ice(part.into())?.open_transport()?.window())
+    }
+
+    fn send_message(&mut self, part: Part, bytes: &[u8]) -> bool {
+        let transport = self.table.ice(part.into()).and_then(IceLink::open_transport);
+        transport.is_some_and(|it| it.send_message(bytes))
+    }
+
+    fn poll_ack(&mut self, part: Part) -> Option<u32> {
+        self.table.ice(part.into())?.open_transport()?.poll_ack()
+    }
+
+    fn take_message(
+        &mut self,
+        part: Part,
+        may_pass: impl FnOnce() -> bool,
+    ) -> Option<NeighbourMessage> {
+        self.table.ice(part.into())?.take_message(may_pass)
     }
 }

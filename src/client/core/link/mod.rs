@@ -6,11 +6,9 @@
 //! - [`ice`]: finds a path to the peer, directly or through a [`turn`] relay.
 //! - [`quic`]: carries encrypted messages over that path.
 //! - [`member`]: when the node has such links to other members than its neighbours.
-//! - [`datagram`]: the unencrypted protocol, for neighbours and services without ICE.
 //! - [`channels`]: the interface for messages.
 
 mod channels;
-pub(crate) mod datagram;
 mod ice;
 mod member;
 pub(crate) mod quic;
@@ -18,12 +16,11 @@ pub(super) mod spec;
 mod table;
 pub(crate) mod turn;
 
-use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc};
 
 use tracing::span::EnteredSpan;
 
 use self::{
-    datagram::{auth::NodeKey, state::PeerLink},
     ice::{DataLoad, IceLink},
     member::MemberLinkSet,
     quic::{IdentityKey, TransportOptions},
@@ -34,7 +31,7 @@ use super::{
     action::{Action, PipeEvent, PipeId, SocketId},
     channel::{LinkId, LinkRequest},
     keys::NodeKeys,
-    network::{NetworkView, is_private, likely_cause},
+    network::NetworkView,
     random::RandomSource,
 };
 use crate::{
@@ -45,10 +42,7 @@ use crate::{
         network::IpNetwork,
     },
     client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
-    wire::{
-        link::{LeaveId, LinkPayload},
-        v2::Secret,
-    },
+    wire::v2::Secret,
 };
 
 /// What has happened to a neighbour link. Member links only appear in and vanish from `open_links`.
@@ -73,14 +67,6 @@ pub(super) enum LinkEvent {
         id: LinkId,
         is_bypassing: bool,
     },
-    /// A datagram of the unencrypted protocol has arrived, which must be read before the next.
-    Readable {
-        id: LinkId,
-    },
-    /// The peer has begun again, and knows nothing of earlier messages. `Up` follows.
-    Restarted {
-        id: LinkId,
-    },
     /// The peer has never answered. This may repeat.
     Unreachable {
         id: LinkId,
@@ -104,21 +90,11 @@ pub(super) enum LinkEvent {
 pub(super) struct LinkClosure {
     pub(super) why: Loss,
     pub(super) was_up: bool,
-    pub(super) lasted: Duration,
-    /// The id under which both ends ask a legacy server for a repair.
-    pub(super) repair_id: LeaveId,
-    /// The peer's last acknowledgement of hop-by-hop messages, if it came with its goodbye.
+    /// The peer's last acknowledgement of the messages for it alone, if its goodbye had one.
     pub(super) last_ack: Option<u32>,
 }
 
-/// The state of a link, in the protocol that it speaks.
-#[derive(Debug)]
-enum LinkProtocol {
-    Datagram(Box<PeerLink>),
-    Ice(Box<IceLink>),
-}
-
-/// All links of a node, and the keys that they share.
+/// All links of a node, and the key that they share.
 pub(super) struct Links {
     table: LinkTable,
     members: MemberLinkSet,
@@ -134,14 +110,9 @@ pub(super) struct Links {
     /// end. A message on any link may come to depend on the chain, and a failure that is found only
     /// then would delay the message a second time.
     chain_load: DataLoad,
-    key: NodeKey,
     identity: IdentityKey,
     options: TransportOptions,
     excluded: Arc<[IpNetwork]>,
-    /// The repair id that the neighbours use when this node is gone. It is renewed whenever a link
-    /// changes, because an id pairs two sockets only once.
-    leave_id: LeaveId,
-    started_at: Instant,
     now: Instant,
     /// The milliseconds since this process started, suspends included.
     uptime: u64,
@@ -152,7 +123,6 @@ pub(super) struct Links {
 
 impl Links {
     pub(super) fn new(
-        key: NodeKey,
         keys: &NodeKeys,
         options: TransportOptions,
         excluded: Arc<[IpNetwork]>,
@@ -168,12 +138,9 @@ impl Links {
             unheard: Sides::default(),
             has_grace: false,
             chain_load: DataLoad::None,
-            key,
             identity: IdentityKey::new(keys.seed),
             options,
             excluded,
-            leave_id: LeaveId(rng()),
-            started_at: now,
             uptime: 0,
             now,
             rng,
@@ -208,7 +175,10 @@ impl Links {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        self.table.iter().map(|link| link.poll_timeout(self.now)).chain(self.members.deadlines())
+        self.table
+            .iter()
+            .map(|entry| entry.link.poll_timeout(Some(self.now)))
+            .chain(self.members.deadlines())
     }
 
     /// Returns how a link runs, if it is up.
@@ -217,41 +187,22 @@ impl Links {
     }
 
     pub(super) fn peer(&self, id: LinkId) -> Neighbour {
-        let Some(link) = self.table.get(id) else { return Neighbour::Missing };
-        let peer = Arc::clone(link.peer());
-        match link.round_trip() {
+        let Some(entry) = self.table.get(id) else { return Neighbour::Missing };
+        let peer = Arc::clone(entry.peer());
+        match entry.link.round_trip() {
             Some(round_trip) => Neighbour::Up { peer, round_trip },
             None => Neighbour::Greeted { peer },
         }
     }
 
-    /// Starts a link, unless there is one to the same peer. It replaces another with its id.
-    pub(super) fn open(
-        &mut self,
-        spec: LinkSpec,
-        peer: PeerInfo,
-        has_ice: bool,
-        network: &NetworkView<'_>,
-    ) {
-        if has_ice { self.open_ice(spec, peer, network) } else { self.open_datagram(spec, peer) }
-    }
-
     /// Handles another introduction of the same peer, which `is_new` if it has a new number.
     pub(super) fn reintroduce(&mut self, id: LinkId, is_new: bool) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) if is_new => link.reset_timeout(self.now),
-            Some(LinkProtocol::Ice(link)) => link.reintroduce(is_new, self.now),
-            Some(LinkProtocol::Datagram(_)) | None => {}
-        }
+        self.table.ice(id).into_iter().for_each(|link| link.reintroduce(is_new, self.now));
     }
 
     /// Checks on the peer now, because the service suggests that it is gone.
     pub(super) fn suspect(&mut self, id: LinkId) {
-        match self.table.protocol(id) {
-            Some(LinkProtocol::Datagram(link)) => link.send_hello_now(self.now),
-            Some(LinkProtocol::Ice(link)) => link.suspect(self.now),
-            None => {}
-        }
+        self.table.ice(id).into_iter().for_each(|link| link.suspect(self.now));
     }
 
     /// Sets whether the links that are opened from now on may be dormant.
@@ -267,8 +218,7 @@ impl Links {
     /// Returns whether the node has a grace, and no neighbour link that is awake.
     pub(super) fn is_dormant(&self) -> bool {
         let mut links = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
-        self.has_grace
-            && links.all(|it| matches!(&it.protocol, LinkProtocol::Ice(link) if link.is_dormant()))
+        self.has_grace && links.all(|it| it.link.is_dormant())
     }
 
     /// Takes the answer to [`LinkEvent::RelaySilent`].
@@ -282,18 +232,7 @@ impl Links {
     }
 
     /// Passes a datagram to the link that it belongs to.
-    pub(super) fn handle_datagram(
-        &mut self,
-        socket: SocketId,
-        from: SocketAddr,
-        bytes: &[u8],
-        network: &NetworkView<'_>,
-    ) {
-        let own = network.sockets[socket].address.map(|own| own.ip());
-        // That protocol's match is loose, so an encrypted link may have the same source.
-        if let Some(spec) = self.table.find_datagram_link(socket, from, own) {
-            self.handle_link_datagram(spec, from, bytes);
-        }
+    pub(super) fn handle_datagram(&mut self, socket: SocketId, from: SocketAddr, bytes: &[u8]) {
         self.table.dispatch(socket, from, bytes, self.now);
     }
 
@@ -330,13 +269,10 @@ impl Links {
         let first = self.turns.checked_rem(specs.len()).unwrap_or(0);
         specs.rotate_left(first);
         for spec in specs {
-            let is_idle = self.table.ice(spec.id).map(|link| link.is_idle());
+            let is_idle = self.table.ice(spec.id).is_some_and(|link| link.is_idle());
             // A span costs more than the turn of an idle link.
-            let _span = (is_idle != Some(true)).then(|| span(spec.id));
-            match is_idle {
-                Some(_) => self.transmit_ice(spec.id),
-                None => self.transmit_datagrams(spec, network),
-            }
+            let _span = (!is_idle).then(|| span(spec.id));
+            self.transmit_ice(spec.id);
         }
         self.drive_members(network);
         self.run_roused_links(network);
@@ -362,7 +298,7 @@ impl Links {
 
     /// Closes a link. The peer is notified in case it is alive, so that both request a repair.
     pub(super) fn close(&mut self, id: LinkId, why: Loss) {
-        self.end(id, why, None, None);
+        self.end(id, why, None);
     }
 
     /// Drops a link that is not up.
@@ -374,34 +310,18 @@ impl Links {
     /// Drops a link that is not up, because the service has ended it. A peer that may not send to
     /// our address rejects the link before our own timeout, so this is the only chance to report
     /// it. `is_member` if the peer has stayed in the chain.
-    pub(super) fn withdraw(&mut self, id: LinkId, is_member: bool, network: &NetworkView<'_>) {
-        let report = self.table.get(id).and_then(|link| {
-            let own = network.sockets[link.spec.socket].address?.ip();
-            let peer = Arc::clone(link.peer());
-            let ip = link.peer().socket.ip();
-            let cause = match &link.protocol {
-                LinkProtocol::Datagram(_) if is_member || (is_private(own) && !is_private(ip)) => {
-                    likely_cause(own, ip).to_owned()
-                }
-                LinkProtocol::Ice(link) if is_member => link.likely_cause(),
-                LinkProtocol::Datagram(_) | LinkProtocol::Ice(_) => return None,
-            };
-            Some(LinkEvent::Unreachable { id, peer, cause })
+    pub(super) fn withdraw(&mut self, id: LinkId, is_member: bool) {
+        let report = self.table.get(id).filter(|_| is_member).map(|entry| {
+            let peer = Arc::clone(entry.peer());
+            LinkEvent::Unreachable { id, peer, cause: entry.link.likely_cause() }
         });
         self.abandon(id);
         self.events.extend(report);
     }
 
-    /// Takes the repair id that the service has chosen for this node's departure.
-    pub(super) fn set_leave_id(&mut self, id: LeaveId) {
-        self.leave_id = id;
-    }
-
     /// Tells all peers that this node is leaving.
     pub(super) fn announce_leave(&mut self) {
-        for spec in self.table.specs() {
-            self.send_leave(spec.id, self.leave_id);
-        }
+        self.table.ice_links().for_each(|(_, link)| link.close(self.now, &mut self.actions));
     }
 
     /// Frees the links' allocations and pipes, because the node ends.
@@ -411,12 +331,11 @@ impl Links {
             .for_each(|(_, link)| link.release_paths(self.now, &mut self.actions));
     }
 
-    fn insert(&mut self, spec: LinkSpec, protocol: LinkProtocol) {
-        let has_ice = matches!(protocol, LinkProtocol::Ice(_));
+    fn insert(&mut self, spec: LinkSpec, link: Box<IceLink>) {
         let entry =
-            LinkEntry { spec, serial: self.opened, opened_at: self.now, protocol, member: None };
+            LinkEntry { spec, serial: self.opened, opened_at: self.now, link, member: None };
         self.opened += 1;
-        debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, has_ice, "connecting");
+        debug!(link = %spec.id, peer = %entry.peer(), role = ?spec.role, "connecting");
         self.table.insert(entry);
         if spec.member().is_none() {
             self.rouse_neighbour_links();
@@ -426,8 +345,7 @@ impl Links {
 
     /// Removes a link, and frees its allocations and its pipe.
     fn remove(&mut self, id: LinkId) {
-        if let Some(LinkEntry { protocol: LinkProtocol::Ice(mut link), .. }) = self.table.remove(id)
-        {
+        if let Some(LinkEntry { mut link, .. }) = self.table.remove(id) {
             link.release_paths(self.now, &mut self.actions);
         }
     }
@@ -440,48 +358,20 @@ impl Links {
         self.events.push_back(LinkEvent::Up { id, peer, info });
     }
 
-    /// Closes a link, with the repair id and the acknowledgement that the peer has sent last.
-    fn end(&mut self, id: LinkId, why: Loss, repair_id: Option<LeaveId>, last_ack: Option<u32>) {
+    /// Closes a link, with the acknowledgement that the peer has sent last.
+    fn end(&mut self, id: LinkId, why: Loss, last_ack: Option<u32>) {
         if let LinkId::Member(member) = id {
             return self.end_member(member, why);
         }
-        let random_id = LeaveId((self.rng)());
-        let Some(link) = self.table.get(id) else { return };
-        let was_up = link.info().is_some();
-        let lasted = self.now - link.opened_at;
-        info!(link = %id, peer = %link.peer(), %why, was_up, "the link has ended");
-        let announced_id = self.table.datagram(id).and_then(|link| Some(link.remote?.leave_id));
-        let repair_id = repair_id.or(announced_id).unwrap_or(random_id);
+        let Some(link) = self.table.ice(id) else { return };
+        let was_up = link.path().is_some();
+        info!(link = %id, peer = %link.peer, %why, was_up, "the link has ended");
         if !matches!(why, Loss::Left | Loss::Restarted) {
-            self.send_leave(id, repair_id);
+            link.close(self.now, &mut self.actions);
         }
         self.remove(id);
-        self.renew_leave_id();
         self.rouse_neighbour_links();
-        let end = LinkClosure { why, was_up, lasted, repair_id, last_ack };
-        self.events.push_back(LinkEvent::Closed { id, end });
-    }
-
-    /// Tells the peer that the link is closed. The datagram protocol passes it the repair id.
-    fn send_leave(&mut self, id: LinkId, repair_id: LeaveId) {
-        match self.table.ice(id) {
-            Some(link) => link.close(self.now, &mut self.actions),
-            None => self.send_payload(id, LinkPayload::Leave(repair_id)),
-        }
-    }
-
-    /// Renews the leave id and announces it at once: an id pairs two sockets only once, and both
-    /// neighbours must hold the same one.
-    fn renew_leave_id(&mut self) {
-        self.leave_id = LeaveId((self.rng)());
-        for spec in self.table.specs() {
-            self.table.datagram(spec.id).into_iter().for_each(|link| link.send_hello_now(self.now));
-        }
-    }
-
-    #[cfg(test)]
-    pub(super) fn datagram_link(&mut self, id: impl Into<LinkId>) -> &mut PeerLink {
-        self.table.datagram(id.into()).expect("a link in the datagram protocol")
+        self.events.push_back(LinkEvent::Closed { id, end: LinkClosure { why, was_up, last_ack } });
     }
 }
 

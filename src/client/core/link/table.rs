@@ -1,17 +1,10 @@
 //! The table of a node's links, by id and by the source of a datagram.
 
-use std::{
-    collections::BTreeMap,
-    net::{IpAddr, SocketAddr},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
 use is::stun::StunMessage;
 
 use super::{
-    LinkProtocol,
-    datagram::state::PeerLink,
     ice::{IceLink, is_stun},
     member::MemberState,
     spec::LinkSpec,
@@ -20,7 +13,7 @@ use crate::{
     base::{clock::Instant, ids::MemberId},
     client::{
         core::{action::SocketId, channel::LinkId},
-        event::{LinkInfo, LinkPath, PeerInfo},
+        event::{LinkInfo, PeerInfo},
     },
 };
 
@@ -31,51 +24,22 @@ pub(super) struct LinkEntry {
     /// The number of links that were opened before it.
     pub(super) serial: u64,
     pub(super) opened_at: Instant,
-    pub(super) protocol: LinkProtocol,
+    pub(super) link: Box<IceLink>,
     pub(super) member: Option<MemberState>,
 }
 
 impl LinkEntry {
     pub(super) fn peer(&self) -> &Arc<PeerInfo> {
-        match &self.protocol {
-            LinkProtocol::Datagram(link) => &link.peer,
-            LinkProtocol::Ice(link) => &link.peer,
-        }
-    }
-
-    /// Returns the latest round-trip time, if the link is up.
-    pub(super) fn round_trip(&self) -> Option<Duration> {
-        match &self.protocol {
-            LinkProtocol::Datagram(link) => Some(link.remote?.round_trip),
-            LinkProtocol::Ice(link) => link.round_trip(),
-        }
+        &self.link.peer
     }
 
     /// Returns how the link runs, if it is up.
     pub(super) fn info(&self) -> Option<LinkInfo> {
-        match &self.protocol {
-            LinkProtocol::Datagram(link) => {
-                link.remote.map(|_| LinkInfo { path: LinkPath::Direct, is_encrypted: false })
-            }
-            LinkProtocol::Ice(link) => {
-                link.path().map(|path| LinkInfo { path, is_encrypted: true })
-            }
-        }
-    }
-
-    /// Returns the first deadline that has not passed.
-    pub(super) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
-        match &self.protocol {
-            LinkProtocol::Datagram(link) => {
-                link.deadlines().into_iter().flatten().filter(|at| *at > now).min()
-            }
-            LinkProtocol::Ice(link) => link.poll_timeout(Some(now)),
-        }
+        self.link.path().map(|path| LinkInfo { path, is_encrypted: true })
     }
 
     fn as_member(&mut self) -> Option<(MemberId, &mut MemberState, &mut IceLink)> {
-        let LinkProtocol::Ice(link) = &mut self.protocol else { return None };
-        Some((self.spec.member()?, self.member.as_mut()?, link))
+        Some((self.spec.member()?, self.member.as_mut()?, &mut self.link))
     }
 }
 
@@ -104,16 +68,8 @@ impl LinkTable {
         Some(self.get(id)?.spec)
     }
 
-    pub(super) fn protocol(&mut self, id: LinkId) -> Option<&mut LinkProtocol> {
-        Some(&mut self.links.get_mut(&id)?.protocol)
-    }
-
     pub(super) fn ice(&mut self, id: LinkId) -> Option<&mut IceLink> {
-        if let LinkProtocol::Ice(link) = self.protocol(id)? { Some(link) } else { None }
-    }
-
-    pub(super) fn datagram(&mut self, id: LinkId) -> Option<&mut PeerLink> {
-        if let LinkProtocol::Datagram(link) = self.protocol(id)? { Some(link) } else { None }
+        Some(&mut self.links.get_mut(&id)?.link)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &LinkEntry> {
@@ -126,10 +82,7 @@ impl LinkTable {
     }
 
     pub(super) fn ice_links(&mut self) -> impl Iterator<Item = (LinkSpec, &mut IceLink)> {
-        self.links.values_mut().filter_map(|entry| match &mut entry.protocol {
-            LinkProtocol::Ice(link) => Some((entry.spec, &mut **link)),
-            LinkProtocol::Datagram(_) => None,
-        })
+        self.links.values_mut().map(|entry| (entry.spec, &mut *entry.link))
     }
 
     pub(super) fn set_member(&mut self, member: MemberId, state: MemberState) {
@@ -149,21 +102,7 @@ impl LinkTable {
         self.links.values_mut().filter_map(LinkEntry::as_member)
     }
 
-    /// Finds the link in the datagram protocol whose peer sends from this address. `own` is the
-    /// socket's announced address.
-    pub(super) fn find_datagram_link(
-        &self,
-        socket: SocketId,
-        from: SocketAddr,
-        own: Option<IpAddr>,
-    ) -> Option<LinkSpec> {
-        let mut neighbours = self.iter().take_while(|it| it.spec.member().is_none());
-        let entry = neighbours.find(|it| it.spec.socket == socket)?;
-        matches!(&entry.protocol, LinkProtocol::Datagram(link) if link.is_source(from, own))
-            .then_some(entry.spec)
-    }
-
-    /// Passes a datagram to the encrypted link that it is for.
+    /// Passes a datagram to the link that it is for.
     ///
     /// Several peers may name the same address: private ones repeat, and a peer may lie. So a check
     /// goes by its contents, and a QUIC packet to the link whose check its source has answered.
@@ -200,8 +139,7 @@ impl LinkTable {
         {
             // Only a new entry can make the index grow, so this is the time to drop the stale ones.
             self.sources.retain(|(_, address), id| {
-                let protocol = self.links.get(id).map(|entry| &entry.protocol);
-                matches!(protocol, Some(LinkProtocol::Ice(link)) if link.knows(*address))
+                self.links.get(id).is_some_and(|entry| entry.link.knows(*address))
             });
         }
     }

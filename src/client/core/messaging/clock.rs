@@ -180,13 +180,8 @@ impl ServiceClock {
         is_restored
     }
 
-    /// Takes the time in a PONG, which an older service does not give.
-    pub(super) fn handle_pong(&mut self, reading: Option<ServiceReading>) {
-        let Some(reading) = reading else {
-            // Without corrections, an allowance for a slow clock would add up for ever.
-            self.gain.get_or_insert(0);
-            return;
-        };
+    /// Takes the time in a PONG.
+    pub(super) fn handle_pong(&mut self, reading: ServiceReading) {
         self.set(reading);
         let elapsed = reading.requested_at.millis_since(self.baseline.replied_at);
         if elapsed >= REFRESH_INTERVAL.as_millis() as u64 {

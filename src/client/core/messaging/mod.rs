@@ -12,8 +12,8 @@
 //! | [`logs`] | replicates each sender's log along the chain, which guarantees delivery |
 //! | [`trust`] | certificates, signatures and encryption |
 //! | [`unreliable`] | messages that are neither acknowledged nor retransmitted |
-//! | [`hop_by_hop`] | the weaker delivery of the `Chain` API and of legacy neighbours |
-//! | [`end_to_end`] | connects the modules above to the application and to `hop_by_hop` |
+//! | [`end_to_end`] | connects the modules above to the application |
+//! | [`neighbour`] | messages for whichever node is the neighbour on one side |
 //! | [`newcomers`] | makes a sender's messages wait until the application knows that member |
 //! | [`side`], [`reader`] | the state of each side, and of the application's event queue |
 //! | [`clock`], [`timing`] | conversions between clocks, and the timeouts |
@@ -24,13 +24,12 @@
 //!   which members are present with a *presence query* (a *question* in the code), and for a
 //!   member's *certificate*, which binds that member's id to its key, with a *lookup*.
 //! - A *member* keeps its id when its program restarts. Each run is a new *process*.
-//! - A node has two *sides*, tail and head, with at most one *neighbour* each. A *legacy* neighbour
-//!   speaks only the old datagram protocol, and knows no logs.
+//! - A node has two *sides*, tail and head, with at most one *neighbour* each.
 //! - The type [`Part`], and any variable named `part`, stands for a side.
-//! - A side's *mode* is one of five: *linked* to a neighbour, *bridged* to a legacy neighbour,
-//!   *waiting* for a neighbour, *broken* because none came in time, or the *end* of the chain.
+//! - A side's *mode* is one of four: *linked* to a neighbour, *waiting* for a neighbour, *broken*
+//!   because none came in time, or the *end* of the chain.
 //! - A *peer* is the node at the other end of a link. A *newcomer* is a process that has just
-//!   joined. An *older* node runs an earlier release, which may lack signatures.
+//!   joined.
 //! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
 //!   that also carries small log entries, which then arrive *early*: before the chain's copy.
 //! - In a small room the links form a *mesh*, and a sender *fans out* each small broadcast: it
@@ -55,21 +54,21 @@
 //! - An addressed message is *unmet* if it has become stable without a receipt.
 //! - A *flush* is the application's call that waits until its earlier messages are settled, and
 //!   reports their failures.
-//! - A *proof* is a verified signature over a *batch* of chunks. In *strict mode* a node delivers
-//!   only messages whose sender is verified.
+//! - A *proof* is a verified signature over a *batch* of chunks. A node delivers only messages
+//!   whose sender is verified.
 //! - An *envelope* is an addressed message that is *sealed*: encrypted for its recipient.
 //! - A *barrier* is a log message that makes a recipient hold back the rest of the log until an
 //!   earlier addressed message has arrived. A *withdrawal* says that this message will not come.
 //! - A message is *parked* while a barrier holds it back.
-//! - *End-to-end* messages are acknowledged by all their recipients, and *hop-by-hop* messages only
-//!   by the next neighbour.
+//! - *End-to-end* messages are broadcasts and addressed messages, as opposed to the messages for a
+//!   neighbour.
 //! - The *reader* is the application, as the consumer of the node's event queue.
 //! - A *turn* is one run of the node's core over a batch of inputs.
 
 mod clock;
 mod end_to_end;
-mod hop_by_hop;
 mod logs;
+mod neighbour;
 mod newcomers;
 mod reader;
 mod receiving;
@@ -93,14 +92,15 @@ use std::{
 pub(super) use self::step::StepInput;
 use self::{
     clock::LocalTime,
+    neighbour::NeighbourOutbox,
     newcomers::{NewcomerGate, sender_of},
     reliable::ReliableDelivery,
     side::{NodeSide, SideLink},
     unreliable::UnreliableState,
 };
 pub(crate) use self::{
-    hop_by_hop::FlushMark,
     logs::{LossTally, RecipientLosses},
+    neighbour::FlushMark,
     reader::ReaderSpace,
     sending::{BudgetShare, RecipientFlush, SubmittedMessage},
 };
@@ -113,16 +113,15 @@ use crate::{
     base::{
         clock::Instant,
         ids::{MemberId, Part, Sides},
-        keys::MemberKey,
         limits::ALONE_LINGER,
     },
     client::{
         event::{MemberPath, Trouble},
         link_stats::LinkStats,
-        members::Departure,
+        members::{Departure, Member},
         node_event::NodeEvent,
     },
-    wire::{link::BroadcastId, presence::PresenceRequest, v2::client::Beyond},
+    wire::{presence::PresenceRequest, v2::client::Beyond},
 };
 
 /// The least time between two measurements of the links, unless a link has changed.
@@ -133,10 +132,10 @@ const STATS_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) enum MessagingEvent {
     /// An event to append to the application's event queue.
     Deliver(NodeEvent),
-    /// Hop-by-hop messages were dropped because no neighbour acknowledged them in time.
+    /// Messages for a neighbour were dropped because none acknowledged them in time.
     Undelivered(Trouble),
-    /// A neighbour is alive but has accepted no hop-by-hop message for too long. Its link must be
-    /// closed, because it blocks the chain.
+    /// A neighbour is alive but has accepted none of its messages for too long, so its link must
+    /// be closed.
     Stalled { part: Part },
 }
 
@@ -148,26 +147,19 @@ pub(crate) struct DeliveryOptions {
     pub(crate) is_receiving: bool,
     /// Whether the application has opted in to [`NodeEvent::Unreached`].
     pub(crate) is_watching: bool,
-    /// Strict mode: the node delivers no message whose sender is unverified, and lets no addressed
-    /// message cross other members unencrypted.
-    pub(crate) is_strict: bool,
 }
 
 /// The state of all messages that pass through a node.
 pub(super) struct Messaging {
     options: DeliveryOptions,
     sides: Sides<NodeSide>,
+    outboxes: Sides<NeighbourOutbox>,
     reliable: ReliableDelivery,
     unreliable: UnreliableState,
     /// The room that is left in the application's event queue. It is set at the start of each turn,
     /// and reduced as messages are delivered.
     reader: ReaderSpace,
     newcomers: NewcomerGate,
-    /// For deduplication, the id of the latest broadcast from each sender that came, or could also
-    /// come, hop by hop. The sender that was heard least recently is first.
-    seen: Vec<BroadcastId>,
-    /// The id of the latest hop-by-hop broadcast that this node has sent.
-    broadcast: BroadcastId,
     /// `Some` once the node is closing: the deadline until which it stays for a newcomer that could
     /// take its remaining messages.
     alone_by: Option<Instant>,
@@ -186,19 +178,17 @@ impl Messaging {
         now: Instant,
         rng: RandomSource,
     ) -> Self {
-        let origin = rng() as u64;
-        let mut reliable = ReliableDelivery::new(keys, options.is_strict, rng, now);
+        let mut reliable = ReliableDelivery::new(keys, rng, now);
         reliable.transport.logs.limits.message = options.message_bytes_max;
         reliable.transport.logs.is_receiving = options.is_receiving;
         Self {
             options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),
+            outboxes: Sides::default(),
             reliable,
             unreliable: UnreliableState::default(),
             reader: ReaderSpace::UNLIMITED,
             newcomers: NewcomerGate::new(watches_members),
-            seen: Vec::new(),
-            broadcast: BroadcastId { origin, count: 0 },
             alone_by: None,
             paths: BTreeMap::new(),
             stats_due_at: now,
@@ -218,6 +208,7 @@ impl Messaging {
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
+        let sides = sides.chain(self.outboxes.iter().flat_map(NeighbourOutbox::deadlines));
         sides.chain(self.reliable.deadlines()).chain([self.alone_by, self.newcomers.deadline()])
     }
 
@@ -236,8 +227,18 @@ impl Messaging {
         self.reliable.transport.handle_key(member, answer);
     }
 
-    pub(super) fn handle_pong(&mut self, time: Option<u64>, requested_at: Instant) {
+    pub(super) fn handle_pong(&mut self, time: u64, requested_at: Instant) {
         self.reliable.handle_pong(time, requested_at, self.now);
+    }
+
+    /// Takes the answer to the application's query, whose members and host must stay reachable
+    /// without the service. `members` is empty unless the query was for the list.
+    pub(super) fn handle_member_list(&mut self, host: MemberId, members: &[Member]) {
+        let transport = &mut self.reliable.transport;
+        if !members.is_empty() {
+            transport.keyring.set_list(members.iter().filter_map(|it| Some((it.id, it.key?))));
+        }
+        transport.prefetch_key(host);
     }
 
     /// Returns the milliseconds since this process started, suspends included.
@@ -294,11 +295,7 @@ impl Messaging {
     /// end of the chain.
     pub(super) fn set_beyond(&mut self, part: Part, beyond: Beyond) {
         self.reliable.transport.logs.handle_link_update();
-        let side = &mut self.sides[part];
-        side.beyond = beyond;
-        if beyond == Beyond::End {
-            side.outgoing.release_broadcasts();
-        }
+        self.sides[part].beyond = beyond;
     }
 
     /// Records whether the neighbour that the service last introduced on a side has never answered.
@@ -306,24 +303,17 @@ impl Messaging {
         self.sides[part].is_unreachable = is_unreachable;
     }
 
-    pub(super) fn handle_link_up(
-        &mut self,
-        part: Part,
-        neighbour: Option<MemberId>,
-        is_encrypted: bool,
-    ) {
-        let side = &mut self.sides[part];
-        side.link = SideLink::Up { is_encrypted };
-        side.neighbour_id = neighbour;
-        side.outgoing.restart();
+    pub(super) fn handle_link_up(&mut self, part: Part, neighbour: Option<MemberId>) {
+        self.sides[part].link = SideLink::Up(neighbour);
     }
 
     pub(super) fn handle_link_lost(&mut self, part: Part, last_ack: Option<u32>) {
-        let side = &mut self.sides[part];
+        let queue = &mut self.outboxes[part].queue;
         if let Some(count) = last_ack {
-            side.outgoing.acknowledge(count, self.now);
+            queue.acknowledge(count, self.now);
         }
-        side.handle_link_lost(self.now);
+        queue.restart();
+        self.sides[part].handle_link_lost(self.now);
     }
 
     pub(super) fn set_reader(&mut self, room: ReaderSpace) {
@@ -341,6 +331,11 @@ impl Messaging {
             && let Some(event) = next()
         {
             self.reader.take(0);
+            if let NodeEvent::Joined(Member { id, key: Some(key), .. }) = event {
+                self.reliable.transport.keyring.list(id, key);
+            } else if let NodeEvent::Left(id) = event {
+                self.reliable.transport.keyring.unlist(id);
+            }
             self.newcomers.handle_member_event(&event, self.reliable.clock.local(self.now));
             self.deliver(event);
         }
@@ -380,25 +375,16 @@ impl Messaging {
         self.reliable.transport.logs.outcomes().take_recipient_losses()
     }
 
-    /// Returns the losses of end-to-end messages since the last call.
+    /// Returns the losses of reliable messages since the last call.
     pub(super) fn take_losses(&mut self) -> LossTally {
         std::mem::take(self.reliable.transport.logs.losses())
     }
 
-    /// Handles a datagram that has arrived from a legacy neighbour. If this node has left the
-    /// chain, it accepts no reliable message, so that the neighbour keeps the message for the node
-    /// that takes this node's place.
-    pub(super) fn receive_from(
-        &mut self,
-        part: Part,
-        has_left: bool,
-        links: &mut impl LinkChannels,
-    ) {
-        links.read_acks(part.into(), &mut self.sides[part].outgoing);
-        self.receive_unreliable(part.into(), links);
-        if !has_left {
-            self.accept_messages(part, links);
-        }
+    /// Gives up all reliable messages that are still queued, and counts them as failed. It is
+    /// called when the node has ended.
+    pub(super) fn abandon_queues(&mut self) {
+        self.reliable.sending.abandon(&mut self.reliable.transport);
+        self.abandon_outboxes();
     }
 
     /// Starts to drain the queues, because the node is closing.
@@ -419,6 +405,12 @@ impl Messaging {
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         self.reliable.check_invariants();
+    }
+
+    /// Returns the payloads of all chunks in this node's copies of the logs.
+    #[cfg(test)]
+    pub(super) fn stored_payloads(&self) -> impl Iterator<Item = &[u8]> {
+        self.reliable.transport.logs.payloads()
     }
 
     /// Passes an event to the application, unless it must wait for its sender's `Joined`.
@@ -447,29 +439,11 @@ impl Messaging {
 
     fn emit(&mut self, event: NodeEvent) {
         let keyring = &self.reliable.transport.keyring;
-        let is_refused = keyring.is_strict && matches!(event, NodeEvent::Message { key: None, .. });
         let is_unwanted = matches!(event,
             NodeEvent::Message { from, .. } | NodeEvent::Gap { from, .. }
             if !self.options.is_receiving || from.is_some_and(|from| keyring.is_removed(from)));
-        if !is_refused && !is_unwanted {
+        if !is_unwanted {
             self.events.push_back(MessagingEvent::Deliver(event));
         }
-    }
-
-    /// Delivers a message that a neighbour has sent to this node alone.
-    fn deliver_from_neighbour(&mut self, part: Part, bytes: Vec<u8>, is_reliable: bool) {
-        let from = self.sides[part].neighbour_id;
-        let key = self.neighbour_key(part);
-        let is_broadcast = false;
-        let part = Some(part);
-        self.deliver(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, part });
-    }
-
-    /// Returns a neighbour's public key, if the neighbour has presented a valid certificate for the
-    /// key that authenticates its link.
-    fn neighbour_key(&self, part: Part) -> Option<MemberKey> {
-        let certificate = self.reliable.transport.peers.get(part.into())?.certificate.as_ref()?;
-        (Some(certificate.member) == self.sides[part].neighbour_id)
-            .then_some(certificate.keys.signing)
     }
 }

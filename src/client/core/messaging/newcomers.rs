@@ -19,7 +19,7 @@ use crate::{
 /// to a second to announce a join.
 const JOINED_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most senders that wait, or are excused, at a time. Unverified messages can name any sender.
+/// The most senders that wait, or are excused, at a time. A gap can name any sender.
 const SENDERS_MAX: TableBound = TableBound::new(1024, 4);
 
 /// The most events that are held. Beyond it, the oldest unreliable message is dropped.

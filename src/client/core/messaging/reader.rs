@@ -8,9 +8,6 @@ use super::logs::ReaderState;
 pub(crate) struct ReaderSpace {
     pub(crate) events: usize,
     pub(crate) bytes: usize,
-    /// Whether the application is behind with reading. Hop-by-hop messages are then left with the
-    /// neighbours.
-    pub(crate) is_behind: bool,
     /// Whether the queue has been full for so long that end-to-end messages no longer wait for
     /// room. They are dropped and reported as gaps.
     pub(crate) is_stalled: bool,
@@ -18,7 +15,7 @@ pub(crate) struct ReaderSpace {
 
 impl ReaderSpace {
     pub(crate) const UNLIMITED: Self =
-        Self { events: usize::MAX, bytes: usize::MAX, is_behind: false, is_stalled: false };
+        Self { events: usize::MAX, bytes: usize::MAX, is_stalled: false };
 
     pub(crate) fn is_full(self) -> bool {
         self.events == 0 || self.bytes == 0

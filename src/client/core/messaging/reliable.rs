@@ -14,10 +14,7 @@ use super::{
     trust::Keyring,
 };
 use crate::{
-    base::{
-        clock::Instant,
-        ids::{MemberId, Sides},
-    },
+    base::{clock::Instant, ids::Sides},
     client::core::{
         channel::{FrameLinks, LinkId, OutStream},
         keys::{Certified, NodeKeys},
@@ -37,14 +34,9 @@ pub(super) struct ReliableDelivery {
 }
 
 impl ReliableDelivery {
-    pub(super) fn new(
-        keys: Arc<NodeKeys>,
-        is_strict: bool,
-        rng: RandomSource,
-        now: Instant,
-    ) -> Self {
+    pub(super) fn new(keys: Arc<NodeKeys>, rng: RandomSource, now: Instant) -> Self {
         let logs = ChainLogs::new(keys.public.log());
-        let keyring = Keyring::new(keys, is_strict, rng);
+        let keyring = Keyring::new(keys, rng);
         Self {
             transport: MessageTransport {
                 logs,
@@ -62,32 +54,20 @@ impl ReliableDelivery {
         }
     }
 
-    /// Begins a session with the service, which may have assigned an id and certified it.
-    pub(super) fn handle_welcome(
-        &mut self,
-        id: Option<MemberId>,
-        has_presence: bool,
-        certified: Option<Certified>,
-    ) {
+    /// Begins a session with the service, which has assigned an id and certified it.
+    pub(super) fn handle_welcome(&mut self, certified: Certified) {
         let now = self.transport.now();
-        match certified {
-            Some(certified) => {
-                let requested_at = self.clock.local(certified.requested_at);
-                self.transport.keyring.certify(certified, requested_at, now);
-                self.transport.peers.identify_all(&mut self.transport.keyring);
-            }
-            None if id != self.transport.logs.id() => self.transport.keyring.decertify(),
-            None => {}
-        }
+        let id = certified.certificate.member;
+        let requested_at = self.clock.local(certified.requested_at);
+        self.transport.keyring.certify(certified, requested_at, now);
+        self.transport.peers.identify_all(&mut self.transport.keyring);
         // Before it knew its id, the node may have logged a message that turns out to be addressed
         // to itself. A node never delivers its own log, so that message is reported as missed.
-        if self.transport.logs.id().is_none()
-            && id.is_some_and(|id| self.sending.has_logged_for(id))
-        {
+        if self.transport.logs.id().is_none() && self.sending.has_logged_for(id) {
             self.transport.logs.miss_own();
         }
-        self.transport.logs.handle_welcome(id, has_presence);
-        self.transport.lookups.handle_welcome(now);
+        self.transport.logs.handle_welcome(id);
+        self.transport.lookups.handle_welcome();
     }
 
     /// Advances the time, notes the state of both sides, and handles the timeouts that are due.
@@ -104,9 +84,9 @@ impl ReliableDelivery {
     }
 
     /// Takes the service's time from the reply to a PING that was sent at `requested_at`.
-    pub(super) fn handle_pong(&mut self, time: Option<u64>, requested_at: Instant, now: Instant) {
+    pub(super) fn handle_pong(&mut self, time: u64, requested_at: Instant, now: Instant) {
         let [requested_at, replied_at] = [requested_at, now].map(|it| self.clock.local(it));
-        let reading = time.map(|time| ServiceReading { time, requested_at, replied_at });
+        let reading = ServiceReading { time, requested_at, replied_at };
         self.transport.keyring.handle_pong(reading);
     }
 
@@ -192,9 +172,18 @@ impl ReliableDelivery {
     /// Moves this node's waiting messages into its log or into their recipients' queues, as far as
     /// those have room. Nothing is written to a link yet.
     pub(super) fn admit(&mut self, links: &mut impl FrameLinks) {
-        self.transport.logs.admit();
-        self.sending.route_all(&mut self.transport, links);
-        self.sending.dispatch(&mut self.transport, links);
+        // A broken side makes entries stable at once, which may free the flow-control window for
+        // more entries. So repeat until no more messages become stable.
+        loop {
+            self.transport.logs.admit();
+            self.sending.route_all(&mut self.transport, links);
+            self.sending.dispatch(&mut self.transport, links);
+            let stable = self.transport.logs.stable_count();
+            self.transport.logs.pass_broken_sides();
+            if stable == self.transport.logs.stable_count() {
+                return;
+            }
+        }
     }
 
     /// Writes pending frames to every link, as far as it has room. A closing node sets `is_urgent`,
@@ -222,11 +211,7 @@ impl ReliableDelivery {
                 let Some(frame) = self.transport.logs.poll_control(part, is_urgent) else {
                     return false;
                 };
-                if peer.report.is_some() || peer.has_trees {
-                    frame.encode_short(out);
-                } else {
-                    frame.encode(out);
-                }
+                frame.encode_short(out);
                 true
             });
             if is_urgent {

@@ -32,8 +32,8 @@ pub(super) const REQUEST_INTERVAL: Duration = Duration::from_millis(125);
 /// The polling interval while messages are waiting, for example for the service to give a different
 /// answer to a request.
 pub(super) const RETRY_INTERVAL: Duration = REQUEST_INTERVAL.saturating_mul(2);
-/// How long an addressed message waits for the best path, such as a link to its recipient or the
-/// key to seal it with, before it takes a worse path.
+/// How long an addressed message waits for the best path, such as a link to its recipient, before
+/// it takes a worse path.
 pub(super) const DETOUR_WAIT: Duration = Duration::from_secs(2);
 /// How long the service may take to answer before a flush stops waiting for news of a recipient, or
 /// an unreliable message stops waiting for its recipient's key.

@@ -1,26 +1,17 @@
 //! Encrypted links between simulated nodes: what an attacker on the path achieves, and restarts.
 
 use super::{
-    lossy::{Packet, five},
+    lossy::Packet,
     testbed::{Testbed, head, tail},
     *,
 };
-use crate::client::LinkPath;
 
 fn linked(nodes: usize, seed: u64) -> Testbed {
-    let mut area = Testbed::lossy(Service::WithIce, seed, 0);
+    let mut area = Testbed::lossy(seed, 0);
     area.add_nodes(nodes);
     area.wait_for_chain();
     area.pass(Duration::from_secs(1));
     area
-}
-
-#[test]
-fn only_the_links_of_a_legacy_node_are_unencrypted() {
-    let area = five(Service::WithIce, 1, 0);
-    let links = Vec::from_iter(area.nodes.iter().filter_map(|node| node.links()[Part::Head]));
-    assert!(links.iter().all(|link| link.path == LinkPath::Direct));
-    assert_eq!(Vec::from_iter(links.iter().map(|it| it.is_encrypted)), [true, true, false, false]);
 }
 
 /// Replays, truncations and mutations of real packets, from the neighbour's address and a third.
@@ -29,7 +20,7 @@ fn fuzz_packets_on_the_path_change_nothing() {
     let (mut area, mut chance) = (linked(2, 2), Seeded::new());
     let (copies, mut seen, third) = (area.eavesdrop(), Vec::new(), tail(7));
     for number in 0..150_u8 {
-        area.give(0, Input::HopByHop(&[b"secret", &[number][..]].concat()));
+        area.broadcast(0, &[b"secret", &[number][..]].concat());
         seen.extend(copies.try_iter());
         for _ in 0..20 {
             let Some(Packet { from, to, mut bytes }) = chance.pick_any(&seen) else { break };
@@ -66,7 +57,7 @@ fn fuzz_packets_on_the_path_change_nothing() {
 fn a_link_that_one_end_has_lost_is_restarted_once() {
     let mut area = linked(2, 3);
     area.hold(Duration::from_millis(2200), head(0), tail(1));
-    area.give(0, Input::HopByHop(b"after"));
+    area.broadcast(0, b"after");
     area.wait_until("it arrives", |area| !area.heard(1).is_empty());
     area.pass(Duration::from_secs(5));
     assert_eq!((area.downs_of(0), area.downs_of(1), area.is_whole()), (1, 1, true));
@@ -83,7 +74,7 @@ fn a_new_session_keeps_the_link() {
 
 #[test]
 fn both_ends_of_a_link_without_a_path_report_the_cause() {
-    let mut area = Testbed::lossy(Service::WithIce, 5, 0);
+    let mut area = Testbed::lossy(5, 0);
     area.internet.paths.are_all_blocked = true;
     area.add_nodes(1);
     area.add_node(|_| {});

@@ -1,7 +1,7 @@
 //! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry. The
 //! simulator in `delivery` covers far more schedules, but models both.
 
-use super::{lossy::is_end_to_end, testbed::Testbed, *};
+use super::{testbed::Testbed, *};
 
 const SEND_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -19,7 +19,7 @@ struct Traffic {
 
 impl Traffic {
     fn new(nodes: usize, senders: &[usize], seed: u64, loss: u64) -> Self {
-        let mut area = Testbed::lossy(Service::Newest, seed, loss);
+        let mut area = Testbed::lossy(seed, loss);
         area.add_nodes(nodes);
         area.wait_for_chain();
         let (senders, sent_at) = (senders.to_vec(), Vec::new());
@@ -73,9 +73,11 @@ impl Traffic {
     }
 
     fn numbers(&self, receiver: usize, sender: Option<MemberId>) -> Vec<usize> {
-        let deliveries =
-            self.area.events.iter().filter(|(_, node, it)| *node == receiver && is_end_to_end(it));
-        let numbers = deliveries.filter_map(|(.., delivery)| {
+        let deliveries = self
+            .area
+            .events_of(receiver)
+            .filter(|it| matches!(it, NodeEvent::Gap { .. } | NodeEvent::Message { .. }));
+        let numbers = deliveries.filter_map(|delivery| {
             let NodeEvent::Message { from, bytes, .. } = delivery else {
                 panic!("seed {}, node {receiver}: {delivery:?}", self.seed)
             };

@@ -161,20 +161,14 @@ fn the_first_send_closes_the_chain_as_quickly_as_without_a_grace() {
 }
 
 #[test]
-fn a_member_without_a_granted_grace_leaves_as_soon_as_ever() {
-    for is_service_old in [false, true] {
-        let mut area = testbed(true);
-        if is_service_old {
-            area.internet.service = Instance::without_grace();
+fn a_member_without_a_grace_leaves_as_soon_as_ever() {
+    let mut area = room(testbed(true), 3, |node, join| {
+        if node != 1 {
+            join.grace = GRACE_MAX;
         }
-        let mut area = room(area, 3, |node, join| {
-            if node != 1 || is_service_old {
-                join.grace = GRACE_MAX;
-            }
-        });
-        assert!(area.nodes.iter().all(|node| !node.links.is_dormant()));
-        area.stopped.push(1);
-        area.pass(Duration::from_millis(4200));
-        assert_eq!(news(&area, 0), [NodeEvent::Left(id(&area, 1))]);
-    }
+    });
+    assert!(area.nodes.iter().all(|node| !node.links.is_dormant()));
+    area.stopped.push(1);
+    area.pass(Duration::from_millis(4200));
+    assert_eq!(news(&area, 0), [NodeEvent::Left(id(&area, 1))]);
 }

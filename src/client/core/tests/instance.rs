@@ -23,18 +23,6 @@ use crate::{
 /// The address of an instance on the simulated internet.
 pub(super) const SERVICE: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
 
-/// A generation of the service. The nodes detect which generation they have joined.
-#[derive(Clone, Copy, PartialEq)]
-pub(super) enum Service {
-    /// The original implementation, which lacks protocol 2.
-    Legacy,
-    /// Protocol 2 with the first rules, whose links are not encrypted.
-    WithoutIce,
-    /// Protocol 2 with ICE and encrypted links, but without certified keys.
-    WithIce,
-    Newest,
-}
-
 /// A node's index, and its channel to the relay.
 type RelayEnd = (usize, u64);
 
@@ -50,27 +38,17 @@ pub(super) struct Instance {
 }
 
 impl Instance {
-    fn start(rules: Rules, has_relay: bool) -> Self {
-        let server = SimulatedInstance::new((SERVICE, 8081).into(), rules, has_relay);
+    fn start(has_relay: bool) -> Self {
+        let server = SimulatedInstance::new((SERVICE, 8081).into(), Rules::NEWEST, has_relay);
         Self { server, open: BTreeMap::new(), accepted: 0, backup: None, false_reports: None }
     }
 
-    pub(super) fn without_relay(service: Service) -> Self {
-        let rules = match service {
-            Service::Legacy | Service::WithoutIce => Rules::FIRST,
-            Service::WithIce => Rules::V4,
-            Service::Newest => Rules::NEWEST,
-        };
-        Self::start(rules, false)
+    pub(super) fn without_relay() -> Self {
+        Self::start(false)
     }
 
     pub(super) fn newest() -> Self {
-        Self::start(Rules::NEWEST, true)
-    }
-
-    /// Returns an instance with the last rules that grant no grace.
-    pub(super) fn without_grace() -> Self {
-        Self::start(Rules::V10, true)
+        Self::start(true)
     }
 
     /// Returns an instance with a planted bug. After a node has lost a neighbour, the instance
@@ -129,11 +107,9 @@ impl Instance {
     /// Handles a request from this address. A connection opens with its first request.
     pub(super) fn serve(&mut self, from: Open, ip: IpAddr, request: &str) -> Vec<Answer> {
         let number = self.number_of(from).unwrap_or_else(|| {
-            let is_repair = request.contains("RECONNECT");
-            let protocol = if is_repair { Protocol::Repair } else { Protocol::Chain };
             self.accepted += 1;
             self.open.insert(self.accepted, (from, Decoder::new(Dialect::Seed)));
-            self.server.accept(self.accepted, protocol, ip);
+            self.server.accept(self.accepted, Protocol::Chain, ip);
             self.accepted
         });
         let planted = self.false_report(from, request);

@@ -8,16 +8,12 @@ use std::sync::mpsc::{Receiver, channel};
 use super::{
     histories::internet::{Arrival, public_address},
     instance::SERVICE,
-    original::Original,
     testbed::{AccessLine, Testbed, head, machine, tail},
     *,
 };
 
 /// How often a waiting test checks its condition.
 pub(super) const TICK: Duration = Duration::from_millis(5);
-
-/// The legacy server, and protocol 2 without and with ICE.
-pub(super) const SERVICES: [Service; 3] = [Service::Legacy, Service::WithoutIce, Service::WithIce];
 
 /// A datagram between two nodes.
 #[derive(Clone)]
@@ -27,12 +23,11 @@ pub(super) struct Packet {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Returns a linked chain of five nodes, of which node 3 speaks only the legacy protocol.
-pub(super) fn five(service: Service, seed: u64, fault_rate: u64) -> Testbed {
-    let mut area = Testbed::lossy(service, seed, fault_rate);
-    for node in 0..5 {
-        let url = if node == 3 { "emnet+seed://a.test" } else { "a.test" };
-        area.add_node(|settings| settings.join.url = url.parse().unwrap());
+/// Returns a linked chain of five nodes.
+pub(super) fn five(seed: u64, fault_rate: u64) -> Testbed {
+    let mut area = Testbed::lossy(seed, fault_rate);
+    for _ in 0..5 {
+        area.add_node(|_| {});
         area.pass(Duration::from_millis(100));
     }
     area.wait_for_chain();
@@ -42,11 +37,10 @@ pub(super) fn five(service: Service, seed: u64, fault_rate: u64) -> Testbed {
 /// Nodes and time.
 impl Testbed {
     /// Returns a network that loses `fault_rate` % of the datagrams, and duplicates as many.
-    pub(super) fn lossy(service: Service, seed: u64, fault_rate: u64) -> Self {
+    pub(super) fn lossy(seed: u64, fault_rate: u64) -> Self {
         let mut area = Self::new(true, "a.test");
         area.internet.seed = seed;
-        area.internet.service = Instance::without_relay(service);
-        area.internet.original = (service == Service::Legacy).then(Original::default);
+        area.internet.service = Instance::without_relay();
         area.internet.alternatives = Alternatives::None;
         area.internet.paths.fault_rate = fault_rate;
         area
@@ -56,8 +50,7 @@ impl Testbed {
     pub(super) fn add_node(&mut self, adjust: impl FnOnce(&mut NodeSettings)) {
         let node = self.nodes.len();
         self.start_node(AccessLine::new(0, true), |settings| {
-            settings.key = NodeKey::new([node as u8; 32]);
-            settings.join.credentials.key = settings.key.public.clone();
+            settings.join.credentials.key = format!("{node:043}");
             settings.join.seq = 1000 * node as u64;
             adjust(settings);
         });
@@ -131,38 +124,35 @@ impl Testbed {
         })
     }
 
-    /// Returns a node's events as a `Chain` reports them. All nodes must have sent hop by hop.
-    pub(super) fn events_of(&self, node: usize) -> impl Iterator<Item = Event> {
-        self.events.iter().filter_map(move |(_, at, event)| {
-            assert!(!is_end_to_end(event), "these nodes send hop by hop: {event:?}");
-            (*at == node).then(|| event.clone())?.into_chain_event()
-        })
+    pub(super) fn events_of(&self, node: usize) -> impl Iterator<Item = &NodeEvent> {
+        self.events.iter().filter(move |(_, at, _)| *at == node).map(|(.., event)| event)
     }
 
-    /// Returns the broadcasts that a node has received.
+    /// Returns the messages that a node has received.
     pub(super) fn heard(&self, node: usize) -> Vec<Vec<u8>> {
-        let broadcasts = self.events_of(node).filter_map(|event| {
-            if let Event::Broadcast { bytes, .. } = event { Some(bytes) } else { None }
+        let messages = self.events_of(node).filter_map(|event| {
+            if let NodeEvent::Message { bytes, .. } = event { Some(bytes.clone()) } else { None }
         });
-        broadcasts.collect()
+        messages.collect()
+    }
+
+    pub(super) fn broadcast(&mut self, node: usize, bytes: &[u8]) {
+        self.give(node, reliable(None, bytes.into(), self.now));
+    }
+
+    pub(super) fn send_to_neighbour(&mut self, node: usize, part: Part, bytes: &[u8]) {
+        self.give(node, Input::ToNeighbour { part, bytes: bytes.into() });
     }
 
     /// Counts the links that a node has lost.
     pub(super) fn downs_of(&self, node: usize) -> usize {
-        self.events_of(node).filter(|event| matches!(event, Event::Down { .. })).count()
+        self.events_of(node).filter(|event| matches!(event, NodeEvent::Down { .. })).count()
     }
 
     /// Counts the links that the living nodes have lost.
     pub(super) fn losses(&self) -> usize {
         self.living().into_iter().map(|node| self.downs_of(node)).sum()
     }
-}
-
-pub(super) fn is_end_to_end(event: &NodeEvent) -> bool {
-    matches!(
-        event,
-        NodeEvent::Gap { .. } | NodeEvent::Message { from: Some(_), is_broadcast: true, .. }
-    )
 }
 
 /// What an attacker on the path between the nodes can do.

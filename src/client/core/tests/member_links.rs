@@ -174,10 +174,7 @@ fn a_link_that_only_one_end_uses_stays() {
     let mut area = linked(Direct);
     let (peer, serial) = (area.id(2), area.link(0, area.id(2)).unwrap().serial);
     for _ in 0..4 {
-        area.with_links(0, |links| {
-            links.want(peer);
-            links.send_unreliable(LinkId::Member(peer), b"still here");
-        });
+        area.give(0, Input::Unreliable { to: Some(peer), bytes: b"still here" });
         area.pass(25 * SECOND);
     }
     assert_eq!(area.link(0, peer).map(|it| it.serial), Some(serial));

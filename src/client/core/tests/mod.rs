@@ -3,11 +3,9 @@
 
 #[cfg(feature = "webrtc")]
 mod browser;
-mod delivery;
 mod download;
 mod encrypted;
 mod end_to_end;
-mod forgery;
 mod fuzz;
 mod game;
 mod grace;
@@ -20,14 +18,15 @@ mod member_links;
 mod mesh;
 #[cfg(feature = "webrtc")]
 mod native_pipes;
+mod neighbours;
 mod newcomers;
-mod original;
 mod outage;
 mod pages;
 mod paths;
 mod rare_messages;
 mod repairs;
 mod round_trips;
+mod sealed;
 mod shortcuts;
 mod standby;
 mod testbed;
@@ -42,7 +41,7 @@ use std::{
     time::Duration,
 };
 
-use self::instance::{Instance, Service};
+use self::instance::Instance;
 use super::{
     action::{ConnectionId, PipeId},
     service::{Alternatives, ServiceRoute},
@@ -52,33 +51,8 @@ use crate::{
     base::{clock, ids::MemberId, limits::RELIABLE_BYTES_MAX},
     client::event::Neighbour,
     fuzz::TestRng as Seeded,
-    wire::{
-        Decoder, Dialect, Object,
-        link::{Datagram, HelloBody, LeaveId, LinkPayload, Tag},
-        v2::client::Credentials,
-    },
+    wire::{Decoder, Dialect, Object, v2::client::Credentials},
 };
-
-/// The events that the tests of hop-by-hop delivery look at.
-#[derive(Debug)]
-enum Event {
-    Message { bytes: Vec<u8> },
-    Broadcast { bytes: Vec<u8> },
-    Down { why: Loss },
-}
-
-impl NodeEvent {
-    fn into_chain_event(self) -> Option<Event> {
-        if let Self::Message { bytes, is_broadcast, .. } = self {
-            return Some(if is_broadcast {
-                Event::Broadcast { bytes }
-            } else {
-                Event::Message { bytes }
-            });
-        }
-        if let Self::Down { why, .. } = self { Some(Event::Down { why }) } else { None }
-    }
-}
 
 /// A connection: the node's index, and its id for the connection.
 type Open = (usize, ConnectionId);
@@ -100,14 +74,13 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         watches_room: false,
         has_direct_links: true,
     };
-    let (key, transport) = (NodeKey::new([1; 32]), TransportOptions::default());
+    let transport = TransportOptions::default();
     let delivery = DeliveryOptions {
         message_bytes_max: RELIABLE_BYTES_MAX,
         is_receiving: true,
         is_watching: false,
-        is_strict: false,
     };
-    NodeSettings { join, key, transport, excluded: Arc::default(), delivery }
+    NodeSettings { join, transport, excluded: Arc::default(), delivery }
 }
 
 fn seeded(chance: Seeded) -> RandomSource {

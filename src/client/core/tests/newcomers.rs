@@ -112,7 +112,7 @@ fn reliable_messages_and_their_flush_wait_for_the_senders_joined() {
 
 #[test]
 fn reliable_messages_wait_for_two_seconds_on_each_path_if_the_list_does_not_come() {
-    for path in ["log", "link", "hop by hop"] {
+    for path in ["log", "link", "neighbour"] {
         let mut area = testbed();
         area.ignored = Some("\"MEMBERS\"");
         area.join(AccessLine::new(2, true), |settings| settings.join.watches_members = true);
@@ -122,7 +122,7 @@ fn reliable_messages_wait_for_two_seconds_on_each_path_if_the_list_does_not_come
         let input = match path {
             "log" => reliable(None, bytes.into(), area.now),
             "link" => reliable(Some(id(&area, READER)), bytes.into(), area.now),
-            _ => Input::Send { part: Part::Tail, bytes, reliable: true },
+            _ => Input::ToNeighbour { part: Part::Tail, bytes: bytes.into() },
         };
         area.give(MIDDLE, input);
         let wait = until_heard(&mut area, path);

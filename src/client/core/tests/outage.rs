@@ -5,16 +5,19 @@ use super::{
     *,
 };
 
-/// Gives a side a neighbour that answers once.
+/// Tells the node's service client that a side has a link.
 fn link(node: &mut Newcomer, part: Part) {
-    let from = SocketAddr::from(([198, 51, 100, 1], 1 + part as u16));
-    node.reply(&format!(r#"{{"msg":"CONNECT","part":"{part}","ip":"{from}","link":5}}"#));
-    let micros = node.core.links.micros();
-    let link = node.core.links.datagram_link(part);
-    let (to, time) = (link.local_tag, link.stamp(micros));
-    let payload = LinkPayload::HelloAck(HelloBody { from: Tag(7), leave_id: LeaveId(9), time });
-    node.input(Input::Datagram { socket: part, from, bytes: &Datagram { to, payload }.to_bytes() });
-    assert!(node.core.links()[part].is_some());
+    node.reply(r#"{"msg":"PONG"}"#);
+    node.core.service.handle_link_opened(part);
+    node.core.service.handle_link_path(part, crate::client::LinkPath::Direct);
+}
+
+/// Tells it, two seconds later, that the link has timed out.
+fn lose(node: &mut Newcomer, part: Part) {
+    assert_eq!(node.wait(2000), 1);
+    node.core.service.set_time(node.core.now);
+    node.core.service.handle_link_closed(part);
+    node.input(Input::Timeout);
 }
 
 fn joined() -> Newcomer {
@@ -29,7 +32,7 @@ fn isolated() -> Newcomer {
     let mut node = joined();
     link(&mut node, Part::Tail);
     node.reflector = instance(9, 9);
-    assert!((0..300).any(|_| node.wait(10) == 1 && node.core.links() == Sides([None; 2])));
+    lose(&mut node, Part::Tail);
     node
 }
 
@@ -56,12 +59,9 @@ fn a_node_with_a_link_waits_longer_for_its_instance() {
     let mut node = joined();
     link(&mut node, Part::Tail);
     link(&mut node, Part::Head);
-    for _ in 0..55 {
-        node.wait(100);
-        let now = node.core.now;
-        node.core.links.datagram_link(Part::Head).mark_alive(now);
-    }
-    assert!(node.core.links()[Part::Tail].is_none() && node.core.status().trouble.is_none());
+    lose(&mut node, Part::Tail);
+    node.wait(3500);
+    assert!(node.core.status().trouble.is_none());
 }
 
 /// The tests' jitter is always one half.

@@ -77,7 +77,7 @@ fn deliver_reports(area: &mut Testbed, pipes: &RefCell<Pipes>) {
 /// Returns two nodes, of which the first `pages` are pages. Their requests pass through `edit`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are for the network")]
 fn two(pages: usize, edit: fn(&str) -> String) -> (Testbed, Rc<RefCell<Pipes>>) {
-    let mut area = Testbed::lossy(Service::WithIce, 1, 0);
+    let mut area = Testbed::lossy(1, 0);
     let pipes = Rc::<RefCell<Pipes>>::default();
     let browsers = Rc::clone(&pipes);
     area.middlebox = Box::new(move |_, node, action| {
@@ -120,7 +120,7 @@ fn two_pages_talk_through_a_pipe_and_close_it() {
             is_so(area)
         })
     };
-    area.give(1, Input::HopByHop(b"hello"));
+    area.broadcast(1, b"hello");
     wait_until(&mut area, "it arrives", &|area| area.heard(0) == [b"hello"]);
     let end = area.now + Duration::from_secs(20);
     wait_until(&mut area, "time passes", &|area| area.now >= end);

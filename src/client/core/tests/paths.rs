@@ -9,7 +9,7 @@ fn take_reports(area: &mut Testbed) -> usize {
 
 /// Returns two nodes that have reported their link.
 fn linked() -> Testbed {
-    let mut area = Testbed::lossy(Service::WithIce, 1, 0);
+    let mut area = Testbed::lossy(1, 0);
     area.internet.paths.are_all_blocked = true;
     area.add_nodes(2);
     area.pass(Duration::from_secs(1));

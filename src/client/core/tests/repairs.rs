@@ -1,26 +1,21 @@
-//! Hop-by-hop messages and the repair of a chain, with each generation of the service.
+//! Broadcasts and the repair of a chain, on a network that loses datagrams.
 
 use super::{
-    lossy::{SERVICES, TICK, five},
+    lossy::{TICK, five},
     testbed::Testbed,
     *,
 };
 
-/// Runs a test with each service, and with several seeds.
-fn each(mut test: impl FnMut(Service, u64)) {
-    // QUIC is slow without optimisation.
-    for (service, seeds) in SERVICES.into_iter().zip([10, 10, 3]) {
-        (0..seeds).for_each(|seed| test(service, seed));
-    }
-}
+/// QUIC is slow without optimisation.
+const SEEDS: u64 = 3;
 
 #[test]
 fn messages_to_the_chain_arrive_everywhere_once_and_in_order() {
-    each(|service, seed| {
-        let mut area = five(service, seed, 5);
+    for seed in 0..SEEDS {
+        let mut area = five(seed, 5);
         let sent: Vec<Vec<u8>> = (0..100_u8).map(|number| vec![number]).collect();
         for message in &sent {
-            area.give(2, Input::HopByHop(message));
+            area.broadcast(2, message);
             area.pass(Duration::from_millis(10));
         }
         for node in [0, 1, 3, 4] {
@@ -28,61 +23,53 @@ fn messages_to_the_chain_arrive_everywhere_once_and_in_order() {
             assert_eq!(area.heard(node), sent, "seed {seed}, node {node}");
         }
         assert!(area.heard(2).is_empty(), "its own messages");
-    });
+    }
 }
 
-/// The original cannot do this for clients that do not share an id.
 #[test]
 fn a_crashed_node_is_replaced_within_two_seconds_and_no_message_of_others_is_lost() {
-    each(|service, seed| {
-        let mut area = five(service, seed, 2);
-        if service == Service::Legacy {
-            // This server pairs the neighbours only if both know node 2's latest leave id. The
-            // hello that announced the id may have been lost, so wait for the next heartbeat.
-            area.pass(Duration::from_secs(1));
-        }
+    for seed in 0..SEEDS {
+        let mut area = five(seed, 2);
         area.kill(2);
-        area.give(1, Input::HopByHop(b"into the gap"));
+        area.broadcast(1, b"into the gap");
         let time = area.wait_for_chain();
         assert!(time <= Duration::from_millis(2500), "seed {seed}: {time:?}");
         area.wait_until("it arrives", |area| !area.heard(4).is_empty());
         assert_eq!((area.heard(4).len(), area.losses()), (1, 2), "seed {seed}");
-    });
+    }
 }
 
 /// The application waits while the next neighbour is on its way, and for no longer.
 #[test]
 #[ignore = "slow"]
 fn no_message_is_given_up_while_a_repair_is_under_way() {
-    for service in SERVICES {
-        let mut area = five(service, 4, 2);
-        let mut sent: Vec<Vec<u8>> = Vec::new();
-        let mut send_for = |area: &mut Testbed, seconds| {
-            let end = area.now + Duration::from_secs(seconds);
-            while area.now < end {
-                if area.nodes[1].has_capacity() {
-                    let message = sent.len().to_be_bytes();
-                    area.give(1, Input::HopByHop(&message));
-                    sent.push(message.to_vec());
-                }
-                area.tick();
+    let mut area = five(4, 2);
+    let mut sent: Vec<Vec<u8>> = Vec::new();
+    let mut send_for = |area: &mut Testbed, seconds| {
+        let end = area.now + Duration::from_secs(seconds);
+        while area.now < end {
+            if area.nodes[1].has_capacity() {
+                let message = sent.len().to_be_bytes();
+                area.send_to_neighbour(1, Part::Head, &message);
+                sent.push(message.to_vec());
             }
-            sent.clone()
-        };
-        area.kill(2);
-        area.wait_until("the loss is noticed", |area| area.losses() > 0);
-        area.internet.kill_service(u64::MAX);
-        send_for(&mut area, 1);
-        area.internet.restart_service();
-        let all = send_for(&mut area, 7);
-        area.wait_until("all have arrived", |area| area.heard(4).len() >= all.len());
-        assert_eq!(area.heard(4), all);
+            area.tick();
+        }
+        sent.clone()
+    };
+    area.kill(2);
+    area.wait_until("the loss is noticed", |area| area.losses() > 0);
+    area.internet.kill_service(u64::MAX);
+    send_for(&mut area, 1);
+    area.internet.restart_service();
+    let all = send_for(&mut area, 7);
+    area.wait_until("all have arrived", |area| area.heard(3).len() >= all.len());
+    assert_eq!(area.heard(3), all);
 
-        area.kill(3);
-        area.kill(4);
-        let more = send_for(&mut area, 20).len() - all.len();
-        assert!(more > 1000, "it waits for a neighbour that never comes: {more}");
-    }
+    area.kill(3);
+    area.kill(4);
+    let more = send_for(&mut area, 20).len() - all.len();
+    assert!(more > 1000, "it waits for a neighbour that never comes: {more}");
 }
 
 /// Lets each socket receive about `capacity` datagrams in a tick, chosen at random.
@@ -98,72 +85,65 @@ fn limit_sockets(area: &mut Testbed, capacity: usize) {
     });
 }
 
-/// Hellos are on the same way as the messages, and are lost with them.
+/// Checks are on the same way as the messages, and are lost with them.
 #[test]
 #[ignore = "long"]
 fn a_neighbour_that_is_told_more_than_it_can_take_is_not_given_up() {
-    for (service, seconds) in SERVICES.into_iter().zip([60, 60, 6]) {
-        let mut area = five(service, 8, 0);
-        limit_sockets(&mut area, 2);
-        let end = area.now + Duration::from_secs(seconds);
-        while area.now < end {
-            for _ in 0..40 {
-                area.give(1, Input::Send { part: Part::Head, bytes: b"much", reliable: false });
-            }
-            area.tick();
+    let seconds = 6;
+    let mut area = five(8, 0);
+    limit_sockets(&mut area, 2);
+    let end = area.now + Duration::from_secs(seconds);
+    while area.now < end {
+        for _ in 0..40 {
+            area.give(1, Input::Unreliable { to: Some(area.id(2)), bytes: b"much" });
         }
-        let heard = area.events_of(2).filter(|it| matches!(it, Event::Message { .. })).count();
-        assert!(
-            area.losses() == 0 && heard as u64 > 160 * seconds,
-            "{heard} were heard, {}",
-            area.losses()
-        );
+        area.tick();
     }
+    let heard = area.heard(2).len();
+    assert!(
+        area.losses() == 0 && heard as u64 > 160 * seconds,
+        "{heard} were heard, {}",
+        area.losses()
+    );
 }
 
 #[test]
 fn a_node_that_leaves_is_replaced_at_once() {
-    each(|service, seed| {
-        let mut area = five(service, seed, 0);
+    for seed in 0..SEEDS {
+        let mut area = five(seed, 0);
         area.give(3, close(CloseMode::Leave));
         let is_over = |area: &mut Testbed| area.nodes[3].is_closed() && area.is_whole();
         let time = area.wait_until("the gap is closed", is_over);
         assert!(time <= Duration::from_millis(300), "seed {seed}: {time:?}");
         assert_eq!(area.losses(), 2, "seed {seed}");
-    });
+    }
 }
 
 #[test]
 #[ignore = "slow"]
 fn without_the_service_links_stay_and_a_gap_is_closed_when_it_is_back() {
-    for (service, seconds) in SERVICES.into_iter().zip([600, 600, 60]) {
-        let mut area = five(service, 2, 2);
-        area.internet.kill_service(u64::MAX);
-        area.pass(Duration::from_secs(seconds));
-        assert!(area.is_whole() && area.losses() == 0);
-        area.kill(1);
-        area.pass(Duration::from_secs(20));
-        let trouble = area.nodes[0].status().trouble.unwrap();
-        assert!(trouble.text.starts_with("no answer; "), "{trouble}");
-        area.internet.restart_service();
-        let time = area.wait_for_chain();
-        assert!(time <= Duration::from_secs(13), "{time:?}");
-        // To the original the newcomer is the one that asks last, so the last node must have asked.
-        area.pass(Duration::from_secs(15));
-        area.add_node(|_| {});
-        area.wait_for_chain();
-    }
+    let mut area = five(2, 2);
+    area.internet.kill_service(u64::MAX);
+    area.pass(Duration::from_secs(60));
+    assert!(area.is_whole() && area.losses() == 0);
+    area.kill(1);
+    area.pass(Duration::from_secs(20));
+    let trouble = area.nodes[0].status().trouble.unwrap();
+    assert!(trouble.text.starts_with("no answer; "), "{trouble}");
+    area.internet.restart_service();
+    let time = area.wait_for_chain();
+    assert!(time <= Duration::from_secs(13), "{time:?}");
+    area.add_node(|_| {});
+    area.wait_for_chain();
 }
 
-/// Only protocol 2 knows a node by something else than its sockets.
 #[test]
 fn a_program_that_starts_again_with_its_secret_takes_its_place() {
-    let mut area = five(Service::WithoutIce, 5, 2);
+    let mut area = five(5, 2);
     area.kill(2);
     area.pass(Duration::from_millis(300));
     area.add_node(|settings| settings.join.credentials.secret = format!("{:022}", 2));
     let time =
         area.wait_until("it is between its neighbours", |area| area.is_chain(&[0, 1, 5, 3, 4]));
-    // Its legacy neighbour has to notice the silence.
     assert!(time <= Duration::from_secs(2), "{time:?}");
 }

@@ -1,6 +1,7 @@
 //! The round-trip time that a program reads in its link statistics.
 
 use super::{
+    super::channel::LinkChannels as _,
     grace::{room, testbed},
     testbed::Testbed,
     *,

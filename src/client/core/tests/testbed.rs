@@ -292,13 +292,9 @@ impl Testbed {
         }
         match &mut action {
             Action::Connect { request, .. } => {
-                let is_join = request.contains("CONNECT");
-                self.connections += usize::from(is_join);
-                if is_join {
-                    self.requests.push((self.now, node, request.clone()));
-                }
-                // Without an answer to the preflight, a join is at its slowest.
-                if !is_join || self.is_ignored(request) {
+                self.connections += 1;
+                self.requests.push((self.now, node, request.clone()));
+                if self.is_ignored(request) {
                     request.clear();
                 }
             }
@@ -319,6 +315,7 @@ impl Testbed {
                 self.events.push((self.now, node, event.clone()));
                 return;
             }
+            Action::AnswerQuery { .. } => return,
             _ => {}
         }
         #[cfg(feature = "webrtc")]

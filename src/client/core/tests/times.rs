@@ -43,7 +43,7 @@ impl Testbed {
 
 /// Returns a chain, each of whose nodes was linked in time.
 fn chain(nodes: usize, seed: u64) -> Testbed {
-    let mut area = Testbed::lossy(Service::Newest, seed, 2);
+    let mut area = Testbed::lossy(seed, 2);
     area.add_nodes(1);
     for _ in 1..nodes {
         area.add_node(|_| {});
@@ -112,7 +112,7 @@ fn a_node_that_died_in_an_outage_is_bypassed_when_the_grace_ends() {
 #[test]
 fn a_node_that_wakes_finds_a_dead_link_within_three_seconds() {
     let mut area = chain(2, 0);
-    area.give(0, Input::Send { part: Part::Head, bytes: b"last", reliable: true });
+    area.send_to_neighbour(0, Part::Head, b"last");
     area.stopped = vec![0];
     let unread = area.hold(Duration::from_millis(200), tail(1), head(0));
     assert!(!unread.is_empty());

@@ -43,7 +43,7 @@ pub(super) use self::{
     checks::is_stun, dormancy::DataLoad, scope::UNKNOWN_ADDRESS, state::IceLink,
 };
 use super::{
-    LinkEvent, LinkProtocol, Links,
+    LinkEvent, Links,
     quic::{QuicTransport, TransportEnd},
     spec::{LinkRole, LinkSpec},
 };
@@ -65,8 +65,14 @@ use crate::{
 };
 
 impl Links {
-    /// Starts an encrypted link to a peer that the service introduced.
-    pub(super) fn open_ice(&mut self, spec: LinkSpec, peer: PeerInfo, network: &NetworkView<'_>) {
+    /// Starts a link to a peer that the service introduced, unless there is one to the same
+    /// process. It replaces another link with its id.
+    pub(in crate::client::core) fn open(
+        &mut self,
+        spec: LinkSpec,
+        peer: PeerInfo,
+        network: &NetworkView<'_>,
+    ) {
         let peer = Arc::new(peer);
         // The same process, whose addresses may have changed. Its next description shows whether
         // it still has the link.
@@ -108,7 +114,7 @@ impl Links {
         if network.page.is_some() {
             link.paths.pipe.seed((self.rng)() as u32);
         }
-        self.insert(spec, LinkProtocol::Ice(Box::new(link)));
+        self.insert(spec, Box::new(link));
     }
 
     /// Handles the peer's description of its end.
@@ -143,7 +149,7 @@ impl Links {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
-            remote.uptime.into_iter().for_each(|uptime| link.readings.receive(uptime, self.now));
+            link.readings.receive(remote.uptime, self.now);
             link.rouse(self.now);
             link.paths.handle_description(remote, vicinity, (self.rng)(), self.now);
         }
@@ -267,7 +273,7 @@ impl Links {
         }
         self.chain_load = self.chain_load.max(load);
         let (cause, loss) = match link.transport.as_ref().and_then(QuicTransport::end) {
-            Some(&TransportEnd::Closed { ack }) => return self.end(id, Loss::Left, None, ack),
+            Some(&TransportEnd::Closed { ack }) => return self.end(id, Loss::Left, ack),
             Some(TransportEnd::Failed(why)) => {
                 info!(why = plain(why), "the QUIC connection failed");
                 (format!("the QUIC handshake failed: {}", plain(why)), Some(Loss::Silent))

@@ -158,7 +158,7 @@ impl Paths {
             round: self.retries.round,
             rtc: self.scope.local.page.as_ref().map(|_| self.pipe.describe(self.retries.round)),
             grace: self.has_grace,
-            uptime: Some(uptime),
+            uptime,
         };
         #[cfg(feature = "webrtc")]
         let description = self.native_pipes.describe(description);

@@ -19,17 +19,15 @@ use crate::{
     base::{
         clock::Instant,
         keys::{MemberKey, MemberKeyExt as _},
-        limits::LINK_MESSAGE_BYTES_MAX,
     },
     client::{
         core::{
             action::{Action, PipeEvent, PipeId},
-            channel::LinkRequest,
+            channel::{LinkRequest, NeighbourMessage},
             link::{
                 quic::QuicTransport,
                 spec::{LinkRole, LinkSpec},
             },
-            queue::{ReliableMessage, SendQueue},
         },
         event::{LinkPath, PeerInfo},
     },
@@ -47,9 +45,6 @@ const ACTIVE_FOR: Duration = Duration::from_secs(4);
 
 /// On a path that answers checks, QUIC waits no longer to retransmit.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
-
-/// The most that the send queue holds on a fast link.
-const QUEUED_MAX: usize = 8192;
 
 /// Packets in one system call.
 const SEGMENTS_MAX: usize = 48;
@@ -71,7 +66,7 @@ pub(crate) struct IceLink {
     measured: Option<SelectedPath>,
     /// What was last reported of [`Self::bypasses_announced_address`].
     pub(super) is_bypassing: bool,
-    /// The number of reliable messages accepted, which wraps.
+    /// The number of messages that [`Self::take_message`] has returned, which wraps.
     accepted: u32,
     resend_at: Option<Instant>,
     resends: u32,
@@ -442,36 +437,16 @@ impl IceLink {
         self.path.and(self.transport.as_mut())
     }
 
-    pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
-        if let Some(transport) = self.open_transport() {
-            transport.send_unreliable(bytes, now);
-        }
-    }
-
-    pub(crate) fn take_message(
+    /// Takes the neighbour's next message, and tells the neighbour that it need not keep it.
+    pub(in crate::client::core) fn take_message(
         &mut self,
-        may_pass: impl FnOnce(&ReliableMessage) -> bool,
-    ) -> Option<ReliableMessage> {
+        may_pass: impl FnOnce() -> bool,
+    ) -> Option<NeighbourMessage> {
         let transport = self.path.and(self.transport.as_mut())?;
-        transport.peek_message().filter(|message| may_pass(message))?;
+        transport.peek_message().filter(|_| may_pass())?;
         self.accepted = self.accepted.wrapping_add(1);
+        transport.send_ack(self.accepted);
         transport.take_message()
-    }
-
-    /// Tells the neighbour which messages it need not keep for its next neighbour.
-    pub(crate) fn acknowledge(&mut self) {
-        self.transport.iter_mut().for_each(|it| it.send_ack(self.accepted));
-    }
-
-    /// Hands queued messages to the transport.
-    pub(crate) fn send_messages(&mut self, queue: &mut SendQueue, now: Instant) {
-        let Some(transport) = self.open_transport() else { return };
-        // Enough to keep the path busy, and no more than it carries in a few round trips.
-        let window = usize::try_from(transport.window()).unwrap_or(usize::MAX);
-        queue.set_capacity((window / LINK_MESSAGE_BYTES_MAX).saturating_mul(2).min(QUEUED_MAX));
-        while queue.next_unsent().is_some_and(|(_, message)| transport.send_message(message)) {
-            queue.mark_sent(now);
-        }
     }
 
     /// Updates the estimates of the round trip, after a packet has arrived.
@@ -500,9 +475,7 @@ impl IceLink {
         }
         let silence = self.advance_liveness(now);
         let is_heartbeat = silence == LinkSilence::Heartbeat;
-        let takes_reading = self.active_until.is_none()
-            && self.paths.remote.as_ref().is_some_and(|remote| remote.uptime.is_some())
-            && (is_heartbeat || !self.is_dormant());
+        let takes_reading = self.active_until.is_none() && (is_heartbeat || !self.is_dormant());
         let Some(transport) = self.path.and(self.transport.as_mut()) else { return silence };
         if takes_reading && self.readings.poll_due(is_heartbeat, now) {
             transport.send_clock(uptime, now);

@@ -85,9 +85,9 @@ impl MemberState {
 pub(super) struct MemberLinkSet {
     is_enabled: bool,
     links_max: usize,
-    /// This node's id in its latest certified session.
+    /// This node's id in its latest session.
     own: Option<MemberId>,
-    /// Whether it has a certified session now, so that signals pass.
+    /// Whether it has a session now, so that signals pass.
     is_online: bool,
     /// The head socket's port and announced address.
     address: Option<(u16, SocketAddr)>,
@@ -167,11 +167,11 @@ impl Links {
         self.members.failures.forget(member);
     }
 
-    /// Takes the id of a new session, unless the service has not certified this node's keys.
-    pub(in crate::client::core) fn set_certified_id(&mut self, id: Option<MemberId>) {
-        let id = id.filter(|_| self.members.is_enabled);
+    /// Takes the id of a new session.
+    pub(in crate::client::core) fn set_id(&mut self, id: MemberId) {
+        let id = self.members.is_enabled.then_some(id);
         self.members.is_online = id.is_some();
-        if id.is_some() && self.members.own != id {
+        if self.members.own != id {
             // The peers know this node by its former id.
             self.close_member_links();
             self.members.own = id;

@@ -104,7 +104,7 @@ mod tests {
             round: u32::MAX,
             rtc: None,
             grace: true,
-            uptime: Some(1 << 40),
+            uptime: 1 << 40,
         };
         let (attempt, shortcut) = (AttemptId::first(u64::MAX), Some(ShortcutWord::Ask));
         let description = MemberDescription { attempt, answers: Some(attempt), shortcut, link };

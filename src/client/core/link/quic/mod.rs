@@ -44,11 +44,8 @@ use self::{
 };
 use crate::{
     base::clock::Instant,
-    client::core::{
-        channel::{LinkLoad, OutStream},
-        queue::ReliableMessage,
-    },
-    wire::frames::{encode_clock, encode_unreliable, parse_clock},
+    client::core::channel::{LinkLoad, NeighbourMessage, OutStream},
+    wire::frames::{encode_clock, parse_clock},
 };
 
 /// The number of handshakes that a server pursues at once. It cannot tell the neighbour's Initial
@@ -310,7 +307,7 @@ impl QuicTransport {
     }
 
     /// Queues a reliable message. Returns false if there is no room, or no open connection.
-    pub(crate) fn send_message(&mut self, message: &ReliableMessage) -> bool {
+    pub(crate) fn send_message(&mut self, message: &[u8]) -> bool {
         let is_queued = self.established().is_some_and(|(connection, streams)| {
             !connection.inner.is_closed() && streams.send(&mut connection.inner, message)
         });
@@ -363,27 +360,17 @@ impl QuicTransport {
         }
     }
 
-    /// Returns whether the peer has allowed the stream of addressed messages.
-    pub(crate) fn has_direct_stream(&self) -> bool {
-        self.streams.as_ref().is_some_and(LinkStreams::has_direct_stream)
-    }
-
     /// Returns the next reliable message without consuming it.
-    pub(crate) fn peek_message(&mut self) -> Option<&ReliableMessage> {
+    pub(in crate::client::core) fn peek_message(&mut self) -> Option<&NeighbourMessage> {
         self.next_message()?.as_ref()
     }
 
     /// Consumes the next reliable message. Unread messages eventually block the sender.
-    pub(crate) fn take_message(&mut self) -> Option<ReliableMessage> {
+    pub(in crate::client::core) fn take_message(&mut self) -> Option<NeighbourMessage> {
         self.next_message()?.take()
     }
 
-    /// Queues an unreliable message, which is dropped if it cannot be sent soon.
-    pub(crate) fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
-        self.send_datagram(encode_unreliable(bytes).into(), now);
-    }
-
-    /// The same for a QUIC datagram of any kind.
+    /// Queues a QUIC datagram, which is dropped if it cannot be sent soon.
     pub(crate) fn send_datagram(&mut self, datagram: Bytes, now: Instant) {
         if let Some((connection, _)) = self.established() {
             connection.controller.offer(datagram.len(), now);
@@ -478,7 +465,7 @@ impl QuicTransport {
         self.connections.first_mut().zip(self.streams.as_mut())
     }
 
-    fn next_message(&mut self) -> Option<&mut Option<ReliableMessage>> {
+    fn next_message(&mut self) -> Option<&mut Option<NeighbourMessage>> {
         let (connection, streams) = self.established()?;
         if streams.read_ahead(&mut connection.inner).is_err() {
             self.fail("the neighbour sent a malformed message");

@@ -1,13 +1,13 @@
 //! The five unidirectional streams that each end opens, in this order: acknowledgements and
-//! messages of hop-by-hop delivery, then control frames, entries and addressed messages of
+//! messages for the neighbour alone, then control frames, entries and addressed messages of
 //! end-to-end delivery. They are separate so that nothing waits behind other data that is lost,
-//! blocked or unread. An older peer allows only the first four.
+//! blocked or unread.
 
 use bytes::Bytes;
 use noq_proto::{Connection, Dir, ReadError, StreamId};
 
 use crate::{
-    client::core::{channel::OutStream, queue::ReliableMessage},
+    client::core::channel::{NeighbourMessage, OutStream},
     wire::{
         direct::{ControlStreamFrame, DirectFrame},
         entry_stream::EntryStreamFrame,
@@ -40,12 +40,12 @@ pub(in crate::client::core::link) struct LinkStreams {
     entries_out: FrameWriter,
     controls_in: FrameReader,
     entries_in: FrameReader,
-    direct_out: Option<FrameWriter>,
+    direct_out: FrameWriter,
     direct_in: FrameReader,
     /// The limit on unacknowledged data up to which entries and addressed messages are written.
     data_window: u64,
     unsent_ack: Option<u32>,
-    next_message: Option<ReliableMessage>,
+    next_message: Option<NeighbourMessage>,
 }
 
 impl LinkStreams {
@@ -55,6 +55,7 @@ impl LinkStreams {
         let messages = connection.streams().open(Dir::Uni)?;
         let controls = connection.streams().open(Dir::Uni)?;
         let entries = connection.streams().open(Dir::Uni)?;
+        let direct = connection.streams().open(Dir::Uni)?;
         connection.send_stream(acks).set_priority(1).ok()?;
         connection.send_stream(controls).set_priority(1).ok()?;
         let peer = !connection.side();
@@ -72,7 +73,7 @@ impl LinkStreams {
             entries_out: FrameWriter::new(entries),
             controls_in: reader(2),
             entries_in: reader(3),
-            direct_out: connection.streams().open(Dir::Uni).map(FrameWriter::new),
+            direct_out: FrameWriter::new(direct),
             direct_in: reader(4),
             data_window: 0,
             unsent_ack: None,
@@ -102,22 +103,25 @@ impl LinkStreams {
 
     /// Returns whether the library has been handed everything that was written.
     pub(super) fn is_flushed(&self) -> bool {
-        let writers = [&self.acks_out, &self.messages_out, &self.controls_out, &self.entries_out];
-        self.unsent_ack.is_none()
-            && writers.into_iter().chain(&self.direct_out).all(FrameWriter::is_empty)
+        let writers = [
+            &self.acks_out,
+            &self.messages_out,
+            &self.controls_out,
+            &self.entries_out,
+            &self.direct_out,
+        ];
+        self.unsent_ack.is_none() && writers.into_iter().all(FrameWriter::is_empty)
     }
 
     /// Queues a message. Returns false if there is no room.
-    pub(super) fn send(&mut self, connection: &mut Connection, message: &ReliableMessage) -> bool {
+    pub(super) fn send(&mut self, connection: &mut Connection, message: &[u8]) -> bool {
         let out = &mut self.messages_out;
         if out.batch.len() >= BATCH_BYTES {
             out.flush(connection);
         }
         let has_room = out.batch.len() < BATCH_BYTES;
         if has_room {
-            let frame =
-                StreamFrame::Message { broadcast: message.broadcast, bytes: &message.bytes };
-            frame.encode(&mut out.batch);
+            StreamFrame::Message(message).encode(&mut out.batch);
         }
         has_room
     }
@@ -136,12 +140,10 @@ impl LinkStreams {
         self.messages_out.flush(connection);
         let [entries, direct] = self.data_windows();
         self.entries_out.flush_within(connection, entries);
-        if let Some(writer) = &mut self.direct_out {
-            writer.flush_within(connection, direct);
-            if writer.is_empty() || self.entries_out.is_empty() {
-                writer.streak = 0;
-                self.entries_out.streak = 0;
-            }
+        self.direct_out.flush_within(connection, direct);
+        if self.direct_out.is_empty() || self.entries_out.is_empty() {
+            self.direct_out.streak = 0;
+            self.entries_out.streak = 0;
         }
     }
 
@@ -157,13 +159,10 @@ impl LinkStreams {
         let wanted = congestion_window.saturating_mul(2).max(DATA_WINDOW_BYTES_MIN);
         self.data_window = wanted.min(WINDOW_BYTES.into());
         let [entries, direct] = self.data_windows();
-        match (stream, &mut self.direct_out) {
-            (OutStream::Control, _) => {
-                self.controls_out.fill(connection, URGENT_WINDOW_BYTES, encode)
-            }
-            (OutStream::Entries, _) => self.entries_out.fill(connection, entries, encode),
-            (OutStream::Direct, Some(writer)) => writer.fill(connection, direct, encode),
-            (OutStream::Direct, None) => {}
+        match stream {
+            OutStream::Control => self.controls_out.fill(connection, URGENT_WINDOW_BYTES, encode),
+            OutStream::Entries => self.entries_out.fill(connection, entries, encode),
+            OutStream::Direct => self.direct_out.fill(connection, direct, encode),
         }
     }
 
@@ -172,15 +171,13 @@ impl LinkStreams {
     fn data_windows(&self) -> [u64; 2] {
         let whole = self.data_window;
         let part = self.data_window / 2;
-        match self.direct_out.as_ref().filter(|it| !it.is_empty() && !self.entries_out.is_empty()) {
-            Some(direct) if direct.streak > self.entries_out.streak => [whole, part],
-            Some(_) => [part, whole],
-            None => [whole; 2],
+        if self.direct_out.is_empty() || self.entries_out.is_empty() {
+            [whole; 2]
+        } else if self.direct_out.streak > self.entries_out.streak {
+            [whole, part]
+        } else {
+            [part, whole]
         }
-    }
-
-    pub(super) fn has_direct_stream(&self) -> bool {
-        self.direct_out.is_some()
     }
 
     pub(in crate::client::core::link) fn poll_control(
@@ -207,10 +204,12 @@ impl LinkStreams {
     /// Returns the latest acknowledgement that has arrived since the last call.
     pub(super) fn poll_ack(&mut self, connection: &mut Connection) -> Decoded<u32> {
         let mut latest = None;
-        while let Some(count) = self.acks_in.next_hop_frame(connection, |frame| match frame {
-            StreamFrame::Ack(count) => Some(count),
-            StreamFrame::Message { .. } => None,
-        })? {
+        while let Some(count) =
+            self.acks_in.next_neighbour_frame(connection, |frame| match frame {
+                StreamFrame::Ack(count) => Some(count),
+                StreamFrame::Message(_) | StreamFrame::Unsigned => None,
+            })?
+        {
             latest = Some(count);
         }
         Ok(latest)
@@ -220,17 +219,16 @@ impl LinkStreams {
     pub(super) fn read_ahead(&mut self, connection: &mut Connection) -> Result<(), MalformedFrame> {
         if self.next_message.is_none() {
             self.next_message =
-                self.messages_in.next_hop_frame(connection, |frame| match frame {
-                    StreamFrame::Message { broadcast, bytes } => {
-                        Some(ReliableMessage { broadcast, bytes: bytes.into() })
-                    }
+                self.messages_in.next_neighbour_frame(connection, |frame| match frame {
+                    StreamFrame::Message(bytes) => Some(NeighbourMessage::Payload(bytes.into())),
+                    StreamFrame::Unsigned => Some(NeighbourMessage::Unsigned),
                     StreamFrame::Ack(_) => None,
                 })?;
         }
         Ok(())
     }
 
-    pub(super) fn next_message(&mut self) -> &mut Option<ReliableMessage> {
+    pub(super) fn next_message(&mut self) -> &mut Option<NeighbourMessage> {
         &mut self.next_message
     }
 }
@@ -313,7 +311,7 @@ struct FrameReader {
 
 impl FrameReader {
     /// Returns the next frame. `convert` returns `None` for one that is wrong for this stream.
-    fn next_hop_frame<T>(
+    fn next_neighbour_frame<T>(
         &mut self,
         connection: &mut Connection,
         convert: impl Fn(StreamFrame<'_>) -> Option<T>,

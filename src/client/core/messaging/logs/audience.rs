@@ -8,8 +8,8 @@
 //! # Invariants
 //!
 //! An answer is used only until a link changes, the session restarts or the process pauses; an
-//! answer that is on its way at that moment is outdated too. If the service answers queries at all,
-//! only its answer can make both sides ends of the chain.
+//! answer that is on its way at that moment is outdated too. Only the service's answer can make
+//! both sides ends of the chain.
 
 use super::{
     LocalTime,
@@ -42,11 +42,6 @@ pub(super) enum Claimants {
 /// What the service has said about the other members, and when to ask it again.
 #[derive(Debug, Default)]
 pub(super) struct Audience {
-    /// Whether the service supports presence queries. If not, the links alone decide the modes.
-    has_presence: bool,
-    /// Whether the service has refused every query so far, as a cluster does until its upgrade to
-    /// a release with presence queries is complete.
-    is_mute: bool,
     /// The mode that each side would have if only its link were considered.
     links: Sides<SideMode>,
     /// The service's current answer: whether a member may be present on each side. `None` if there
@@ -80,24 +75,15 @@ pub(super) struct Audience {
 }
 
 impl Audience {
-    pub(super) fn has_presence(&self) -> bool {
-        self.has_presence
-    }
-
     /// Returns whether the service has confirmed that no other member is present.
     pub(super) fn is_empty(&self) -> bool {
         self.is_present == Some(Sides([false; 2]))
     }
 
-    /// Returns whether it is worth waiting for the service to answer a presence query.
-    fn has_answers(&self) -> bool {
-        self.has_presence && (self.had_company || !self.is_mute)
-    }
-
     /// Returns whether a side whose lost neighbour is never replaced may be taken for the end of
-    /// the chain. That needs the service's word that no member is there, if the service answers.
+    /// the chain. That needs the service's word that no member is there.
     pub(super) fn may_end_at(&self, part: Part) -> bool {
-        !self.has_answers() || self.was_deserted[part]
+        self.was_deserted[part]
     }
 
     /// Returns who may be owed a message of this date, according to the service's latest answer.
@@ -115,7 +101,7 @@ impl Audience {
     /// a presence query if not. A node that is cut off is not told of newcomers, so an answer from
     /// before the message does not prove that the node was still alone when it sent the message.
     pub(super) fn try_confirm(&mut self, date: LocalTime, view: &NodeView) -> bool {
-        if !view.has_two_ends() || !self.has_answers() || Some(date) <= self.answered_for {
+        if !view.has_two_ends() || Some(date) <= self.answered_for {
             return true;
         }
         self.wanted_at.get_or_insert(view.now);
@@ -137,12 +123,11 @@ impl Audience {
     pub(super) fn modes(&self, now: LocalTime) -> Sides<SideMode> {
         let is_end = |part| {
             self.links[part] == SideMode::End
-                || !self.links[part].has_neighbour() && self.is_present.is_some_and(|it| !it[part])
+                || !self.links[part].is_linked() && self.is_present.is_some_and(|it| !it[part])
         };
         // Two ends do not prove that the node is alone. A member that was cut off has lost its
         // place in the chain, so it is on neither side, and yet it may be present.
-        let trusts_ends =
-            Part::BOTH.map(is_end) != [true; 2] || self.is_empty() || !self.has_answers();
+        let trusts_ends = Part::BOTH.map(is_end) != [true; 2] || self.is_empty();
         // A side that waits only because the ends are not trusted waits for the same members as the
         // other side. It gets no time of its own, or a flush could wait for 15 s twice.
         let shared = self.whole_at[Part::Tail].min(self.whole_at[Part::Head]).max(self.linked_at);
@@ -156,8 +141,7 @@ impl Audience {
     }
 
     /// Begins a session with the service. Both sides get the full time to link again.
-    pub(super) fn handle_welcome(&mut self, has_presence: bool, now: LocalTime) {
-        self.has_presence = has_presence;
+    pub(super) fn handle_welcome(&mut self, now: LocalTime) {
         self.whole_at = Sides([now; 2]);
         self.pending = None;
         self.forget_answer();
@@ -190,8 +174,8 @@ impl Audience {
             self.is_needed = true;
         }
         for part in Part::BOTH {
-            let had_neighbour = self.links[part].has_neighbour();
-            let has_neighbour = links[part].has_neighbour();
+            let had_neighbour = self.links[part].is_linked();
+            let has_neighbour = links[part].is_linked();
             if had_neighbour != has_neighbour {
                 self.forget_answer();
             }
@@ -222,7 +206,7 @@ impl Audience {
         has_unmet: bool,
         view: &NodeView,
     ) -> Option<LocalTime> {
-        if !self.has_presence {
+        if view.id.is_none() {
             return None;
         }
         let seems_alone = self.links == Sides([SideMode::End; 2]);
@@ -251,7 +235,6 @@ impl Audience {
     pub(super) fn handle_refusal(&mut self, now: LocalTime) {
         self.pending = None;
         self.asked_at = Some(now + TRANSIT_TIME);
-        self.is_mute = self.answered_for.is_none();
     }
 
     /// Takes the answer to a presence query. Returns `false` if it is out of date and was ignored.
@@ -263,7 +246,6 @@ impl Audience {
         self.was_deserted = reply.is_present.map(|it| !*it);
         self.answered_for = self.asked_at;
         self.wanted_at = None;
-        self.is_mute = false;
         self.is_needed = false;
         if self.is_empty() {
             let absent = reply.absent_ms.map(|ms| now.minus_millis(ms) + ABSENCE_MAX);

@@ -39,7 +39,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use self::{
     audience::Audience,
-    exchange::{BridgedMessage, NeighbourExchange},
+    exchange::NeighbourExchange,
     receiver::LogReceiver,
     sender::{LogSender, QUEUED_BYTES_MAX},
     store::MessageStore,
@@ -271,10 +271,6 @@ impl ChainLogs {
 
     pub(crate) fn is_planted(&self, fault: PlantedFault) -> bool {
         self.view().is_planted(fault)
-    }
-
-    pub(crate) fn mode(&self, part: Part) -> SideMode {
-        self.exchanges[part].mode()
     }
 
     pub(crate) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {
@@ -527,10 +523,6 @@ impl ChainLogs {
         }
     }
 
-    pub(crate) fn handle_hop_by_hop(&mut self, id: MessageLogId, count: u64) -> bool {
-        self.receiver.handle_hop_by_hop(id, count, &self.store)
-    }
-
     pub(crate) fn owes_receipt(&self) -> bool {
         self.receiver.owes_receipt(&self.store, &self.view())
     }
@@ -594,17 +586,21 @@ impl ChainLogs {
         exchange.poll_entry(opposite, self.sender.withhold_until(), round_trip, &self.store, &view)
     }
 
-    pub(crate) fn poll_bridged(&mut self, part: Part) -> Option<BridgedMessage> {
-        self.apply(|logs, view| logs.exchanges[part].poll_bridged(&mut logs.store, view))
+    pub(crate) fn pass_broken_sides(&mut self) {
+        for part in Part::BOTH {
+            if self.exchanges[part].mode() == SideMode::Broken {
+                self.apply(|logs, view| logs.exchanges[part].pass_over(&mut logs.store, view));
+            }
+        }
     }
 }
 
 /// The calls that depend on which members are present.
 impl ChainLogs {
-    /// Begins a session with the service. `has_presence` says whether it answers presence queries.
-    pub(crate) fn handle_welcome(&mut self, id: Option<MemberId>, has_presence: bool) {
-        self.id = id;
-        self.audience.handle_welcome(has_presence, self.now);
+    /// Begins a session with the service.
+    pub(crate) fn handle_welcome(&mut self, id: MemberId) {
+        self.id = Some(id);
+        self.audience.handle_welcome(self.now);
         self.apply(|logs, view| logs.store.set_own_sender(view));
     }
 
@@ -716,6 +712,11 @@ impl ChainLogs {
     /// Returns the bytes in unstable entries, in the history, and in partly received messages.
     pub(crate) fn usage(&self) -> [usize; 3] {
         [self.store.unstable_bytes(), self.store.history_bytes(), self.receiver.partial_bytes()]
+    }
+
+    pub(crate) fn payloads(&self) -> impl Iterator<Item = &[u8]> {
+        let entries = self.store.iter().flat_map(|(_, log)| &log.entries);
+        entries.filter_map(|entry| Some(&entry.chunk.as_ref()?.bytes[..]))
     }
 
     /// Adds up the cost of all stored entries, so that a test can check the store's counters.

@@ -85,11 +85,8 @@ pub(crate) enum SideMode {
     /// There is no link, but a neighbour is expected. Entries stay unstable until it arrives.
     #[default]
     Waiting,
-    /// The neighbour with this id has an encrypted link, and replicates the logs.
+    /// The neighbour with this id is linked, and replicates the logs.
     Linked(Option<MemberId>),
-    /// The neighbour with this id is a legacy client, which knows no logs. It is sent the small,
-    /// unsealed messages hop by hop.
-    Bridged(Option<MemberId>),
     /// The chain ends here: no member on this side is present, so no acknowledgement is needed.
     End,
     /// There may be members on this side, but no link came up in time. Entries stop waiting for
@@ -98,17 +95,13 @@ pub(crate) enum SideMode {
 }
 
 impl SideMode {
-    pub(super) fn has_neighbour(self) -> bool {
-        matches!(self, Self::Linked(_) | Self::Bridged(_))
-    }
-
     pub(super) fn is_linked(self) -> bool {
         matches!(self, Self::Linked(_))
     }
 
     pub(super) fn neighbour(self) -> Option<MemberId> {
         match self {
-            Self::Linked(id) | Self::Bridged(id) => id,
+            Self::Linked(id) => id,
             Self::Waiting | Self::End | Self::Broken => None,
         }
     }
@@ -134,7 +127,7 @@ pub(super) struct NodeView {
 
 impl NodeView {
     pub(super) fn has_neighbour(&self) -> bool {
-        self.modes.iter().any(|mode| mode.has_neighbour())
+        self.modes.iter().any(|mode| mode.is_linked())
     }
 
     pub(super) fn has_side(&self, mode: SideMode) -> bool {
@@ -151,7 +144,7 @@ impl NodeView {
     /// messages. So without any neighbour, the service must confirm that the node is alone.
     pub(super) fn is_end(&self, part: Part) -> bool {
         self.modes[part] == SideMode::End
-            && (self.modes[part.opposite()].has_neighbour() || self.is_confirmed_alone)
+            && (self.modes[part.opposite()].is_linked() || self.is_confirmed_alone)
     }
 
     pub(super) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {

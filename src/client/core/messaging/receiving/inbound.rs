@@ -65,11 +65,8 @@ impl IncomingMessages {
             return None;
         }
         let part = Some(transport.logs.side_of_link(id, sender.member));
-        let from = Some(sender.member);
-        let key = Some(sender.keys.signing);
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
-        let arrived =
-            bytes.map(|bytes| ArrivedMessage { from, key, bytes, part, ..Default::default() });
+        let arrived = bytes.map(|bytes| ArrivedMessage::addressed(&sender, bytes, part));
         let settlement = self.settle_addressed(transport, &sender, message.order, arrived);
         let peer = transport.peers.get_mut(id)?;
         peer.inbound.next = message.order.number.next();

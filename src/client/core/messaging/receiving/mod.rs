@@ -111,18 +111,6 @@ impl IncomingMessages {
         }
     }
 
-    /// Notes that a log's `count`th message has come hop by hop, through a legacy node. Earlier
-    /// messages have come that way or cannot come, so messages on a link stop waiting for them.
-    pub(super) fn handle_hop_by_hop(
-        &mut self,
-        transport: &mut MessageTransport,
-        log: MessageLogId,
-        count: LogLength,
-    ) {
-        let sender = self.sender_order(transport, log);
-        sender.bridged = sender.bridged.max(count);
-    }
-
     /// Returns whether the proof of an owed message rules out a replay from before this process
     /// started. The log is read in order, so after one such message all later messages are fresh
     /// too, however slow their sender's clock is.
@@ -143,7 +131,8 @@ impl IncomingMessages {
             && !self.senders.get(&log).is_some_and(|sender| sender.is_fresh)
     }
 
-    /// Takes an unsealed message from a log: a barrier, a withdrawal or an application's message.
+    /// Takes an unsealed message from a log: a barrier, a withdrawal, a broadcast, or a message
+    /// from this node to itself. Any other message is refused, as is one without a fresh proof.
     fn handle_logged(
         &mut self,
         transport: &mut MessageTransport,
@@ -155,28 +144,29 @@ impl IncomingMessages {
             return transport.logs.refuse(log, count);
         }
         let proof = proof.filter(|proof| self.is_fresh(transport, log, proof));
-        let LogMessage { from, kind, bytes, is_broadcast, part, is_early, may_be_older, .. } = it;
-        let own_key = (log == transport.logs.own_log()).then(|| transport.keyring.own_key());
-        let key = own_key.or(proof.as_ref().map(|proof| proof.signer.keys.signing));
-        if transport.keyring.is_strict && own_key.is_none() && (key.is_none() || !is_broadcast) {
-            return transport.logs.refuse(log, count);
-        }
+        let LogMessage { kind, bytes, is_broadcast, part, may_be_older, .. } = it;
+        let is_own = log == transport.logs.own_log();
+        let signer = match proof {
+            _ if is_own => transport.keyring.own().cloned(),
+            Some(proof) if is_broadcast => Some(Arc::clone(&proof.signer)),
+            Some(_) | None => None,
+        };
+        let Some(signer) = signer else { return transport.logs.refuse(log, count) };
         let id = transport.logs.id();
         let since = transport.now();
         let sender = self.sender_order(transport, log);
-        sender.member = sender.member.or(from);
+        sender.member = Some(signer.member);
         if kind != MessageKind::Plain {
             let number = id.and_then(|id| number_in_barrier(&bytes, id));
             let Some(number) = number.filter(|number| sender.next <= *number) else { return };
-            let signer = proof.map(|proof| Arc::clone(&proof.signer));
-            if !is_withdrawal(&bytes) {
-                self.pass(log, count, Parked::Barrier { number, signer, since, may_be_older });
-            } else if signer.is_some() {
+            if is_withdrawal(&bytes) {
                 self.withdraw(log, number);
+            } else {
+                self.pass(log, count, Parked::Barrier { number, signer, since, may_be_older });
             }
-        } else if count > sender.overtaken || own_key.is_some() {
-            let place = Some((log, count));
-            let message = ArrivedMessage { from, key, bytes, is_broadcast, part, place, is_early };
+        } else if count > sender.overtaken || is_own {
+            let (from, key) = (signer.member, signer.keys.signing);
+            let message = ArrivedMessage { from, key, bytes, is_broadcast, part };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
         } else {
             // A later message from a link has been delivered, with a gap in place of this message.
@@ -246,14 +236,12 @@ impl IncomingMessages {
         // neighbour may have been sealed before this process started, but signed afterwards.
         let is_recent = !transport.keyring.predates_start(header.time)
             && !self.may_be_repeated(transport, log, header.time);
-        let key = (is_fresh || is_recent).then_some(sender.keys.signing);
         let order = self.sender_order(transport, log);
         order.signed_at = order.signed_at.max(Some(header.time));
-        let is_refused =
-            key.is_none() && transport.keyring.is_strict || reader != ReaderState::Ready;
-        let is_taken = !is_refused && bytes.len() <= transport.logs.limits.message;
-        let from = Some(sender.member);
-        let message = ArrivedMessage { from, key, bytes, part, ..Default::default() };
+        let is_taken = (is_fresh || is_recent)
+            && reader == ReaderState::Ready
+            && bytes.len() <= transport.logs.limits.message;
+        let message = ArrivedMessage::addressed(&sender, bytes, part);
         match self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
             Settlement::Delivered => {}
             Settlement::Lost => transport.logs.report_lost(log, count),
@@ -290,7 +278,7 @@ impl IncomingMessages {
             || now < active_at.max(message.active_at) + LINK_DELIVERY_TIMEOUT;
         let passed = transport.logs.passed(log);
         let sender = self.sender_order(transport, log);
-        let passed = passed.max(sender.bridged).max(sender.overtaken);
+        let passed = passed.max(sender.overtaken);
         if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
             return true;
         } else if sent_at < transport.logs.owed_since() {
@@ -395,8 +383,8 @@ impl IncomingMessages {
                 // crashed.
                 let is_absent =
                     transport.logs.newest_date(log).max(sender.alive_at) + ABSENCE_MAX <= now;
-                let signer = signer.clone().filter(|_| heard_at + TRANSIT_TIME <= now);
-                let has_ended = signer.is_some_and(|it| is_absent || transport.has_ended(&it));
+                let has_ended =
+                    heard_at + TRANSIT_TIME <= now && (is_absent || transport.has_ended(signer));
                 // Even if the sender has ended or is silent, another member may still hold the
                 // awaited message, and the silence may be due to this node's own absence. So while
                 // the history lasts, a barrier is given up only if this node has every entry of the

@@ -15,10 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use super::super::{
-    clock::LocalTime,
-    logs::{ENTRY_OVERHEAD_BYTES, LogPlace},
-};
+use super::super::{clock::LocalTime, logs::ENTRY_OVERHEAD_BYTES};
 use crate::{
     base::{
         ids::{MemberId, Part},
@@ -32,19 +29,24 @@ use crate::{
     },
 };
 
-/// A message for the application.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// A message for the application, whose sender is verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ArrivedMessage {
-    pub(crate) from: Option<MemberId>,
-    /// The sender's public key, or `None` if the message is not verified to come from that sender.
-    pub(crate) key: Option<MemberKey>,
+    pub(crate) from: MemberId,
+    pub(crate) key: MemberKey,
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_broadcast: bool,
     pub(crate) part: Option<Part>,
-    /// The message's place in its sender's log. `None` if it came in an envelope or on a link.
-    pub(crate) place: Option<LogPlace>,
-    /// Whether a shortcut brought the message before the chain did.
-    pub(crate) is_early: bool,
+}
+
+impl ArrivedMessage {
+    pub(super) fn addressed(
+        sender: &MemberCertificate,
+        bytes: Vec<u8>,
+        part: Option<Part>,
+    ) -> Self {
+        Self { from: sender.member, key: sender.keys.signing, bytes, is_broadcast: false, part }
+    }
 }
 
 /// An event of reliable delivery for the application: a message or a gap.
@@ -62,7 +64,7 @@ pub(crate) enum ReaderEvent {
 pub(super) enum Parked {
     Barrier {
         number: MessageNumber,
-        signer: Option<Arc<MemberCertificate>>,
+        signer: Arc<MemberCertificate>,
         since: LocalTime,
         may_be_older: bool,
     },
@@ -88,9 +90,6 @@ pub(super) struct SenderOrder {
     /// A message from a link has been delivered ahead of the log up to this length. Messages from
     /// that part of the log would now be out of order, and are dropped.
     pub(super) overtaken: LogLength,
-    /// The log's messages up to this length have come hop by hop through a legacy node, or could
-    /// not pass that node. A message on a link does not wait for them.
-    pub(super) bridged: LogLength,
     /// The barriers and the events held back behind them, in log order. Each is paired with the
     /// log's length up to and including it.
     pub(super) parked: VecDeque<(LogLength, Parked)>,
@@ -263,14 +262,9 @@ impl IncomingMessages {
             self.parked_bytes -= item.cost();
             match item {
                 Parked::Event(arrival) => self.emit_logged(log, count, arrival),
-                Parked::Barrier { number, signer, .. } if next <= number => {
+                Parked::Barrier { number, .. } if next <= number => {
                     let messages = sender.unsettled_up_to(number);
-                    // Only a signed barrier marks message numbers as lost. Otherwise a forged
-                    // barrier with a high number would make this node drop the sender's future
-                    // messages.
-                    if signer.is_some() {
-                        sender.lose_until(number.next());
-                    }
+                    sender.lose_until(number.next());
                     let from = sender.member;
                     self.add_gap(log, from, messages);
                 }

@@ -108,13 +108,13 @@ impl OutgoingMessages {
         links: &mut impl FrameLinks,
     ) -> BacklogStep {
         let Some(queue) = self.recipients.get_mut(&member) else { return BacklogStep::Wait };
-        // A member without a key understands no probe. If the recipient has left a node that is
-        // alone, the log reports that node's messages as `Alone`.
+        // Messages without a key are dropped, so they need no probe. If the recipient has left a
+        // node that is alone, the log reports that node's messages as `Alone`.
         let is_alone = transport.logs.is_alone();
         let is_awaited = queue.transfer.is_waiting(transport, member);
         let history = transport.logs.limits.kept_messages();
         if !queue.backlog.check(queue.bytes, &transport.logs)
-            || keying == Keying::Plain
+            || keying == Keying::Keyless
             || is_alone && keying == Keying::Gone
         {
             queue.backlog.forget_probes();
@@ -122,7 +122,7 @@ impl OutgoingMessages {
         }
         let (count, cause) = match keying {
             Keying::Gone => (queue.messages.len(), DropCause::Left),
-            Keying::Sealed | Keying::Plain | Keying::Unknown(_) => {
+            Keying::Sealed | Keying::Keyless | Keying::Unknown(_) => {
                 (queue.count_outdated(transport, member), DropCause::Obsolete)
             }
         };

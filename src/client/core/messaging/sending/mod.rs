@@ -225,13 +225,7 @@ impl OutgoingMessages {
 
     fn may_dispatch(&self, transport: &MessageTransport, message: &WaitingMessage) -> bool {
         match message.to {
-            None => {
-                // A recipient without a key is an older client, which ignores barriers. So the
-                // broadcast waits until any message that may be for such a client is in the log.
-                transport.logs.has_capacity(None)
-                    && self.may_overtake(transport, message)
-                    && self.active_queues().all(|queue| !queue.may_go_plain)
-            }
+            None => transport.logs.has_capacity(None) && self.may_overtake(transport, message),
             to if to == transport.logs.id() => transport.logs.has_capacity(to),
             Some(to) => self.active.len() < BARRIER_ADDRESSEES_MAX || self.active.contains(&to),
         }

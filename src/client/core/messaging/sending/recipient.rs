@@ -75,10 +75,6 @@ pub(super) struct RecipientQueue {
     number_logged: LogLength,
     /// The number of the latest message to this recipient that a barrier has told it to wait for.
     pub(super) named: Option<MessageNumber>,
-    /// Whether this queue's messages may have to enter the log unsealed, because no key of the
-    /// recipient is known. A recipient without a key ignores barriers. So while this is set, later
-    /// broadcasts wait until these messages are in the log, or they would overtake them.
-    pub(super) may_go_plain: bool,
     pub(super) wake_at: Option<LocalTime>,
     /// The link that carries the messages. The first `sent` messages have been written to it, and
     /// `offset` bytes of the next message.
@@ -176,8 +172,6 @@ impl OutgoingMessages {
         let is_linking = may_link && links.want(member);
         let now = transport.now();
         while let Some(queue) = self.recipients.get_mut(&member) {
-            queue.may_go_plain = matches!(keying, Keying::Plain | Keying::Unknown(_))
-                && !transport.keyring.is_strict;
             queue.wake_at = None;
             let Some(AddressedMessage { message, .. }) = queue.messages.front() else { return };
             if link.is_none() {
@@ -264,21 +258,17 @@ impl OutgoingMessages {
         if message.to == transport.logs.id() {
             return transport.logs.send(message);
         }
-        // The recipient learns a message's number from its envelope. If the message is dropped or
-        // goes without one, a withdrawal must follow. Otherwise the recipient would hold back all
-        // later broadcasts behind the barrier that waits for this number.
+        // The recipient learns a message's number from its envelope. If the message is dropped, a
+        // withdrawal must follow. Otherwise the recipient would hold back all later broadcasts
+        // behind the barrier that waits for this number.
         let is_withdrawn = match keying {
-            Keying::Plain if transport.keyring.is_strict => {
+            Keying::Keyless => {
                 log::warn!(%member, "dropped a message, because its addressee has no key");
                 transport.logs.outcomes().count_lost(member, 1);
                 // Unlike a broadcast, an addressed withdrawal keeps its date. So it is no gap for
                 // a process that has started since.
                 let withdrawal = encode_withdrawal(member, order.number);
                 transport.logs.send(auxiliary(Some(member), withdrawal, message.since));
-                is_named
-            }
-            Keying::Plain => {
-                transport.logs.send(message);
                 is_named
             }
             Keying::Sealed | Keying::Gone | Keying::Unknown(_) => {

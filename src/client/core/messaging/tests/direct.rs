@@ -26,7 +26,7 @@ fn a_large_message_passes_no_third_member() {
     let mut world = chain(5, true);
     world.send(0, Some(4), 1 << 20);
     expect_no_loss(&mut world);
-    assert_eq!((world.ledger.deliveries, world.ledger.unverified, world.entry_bytes), (1, 0, 0));
+    assert_eq!((world.ledger.deliveries, world.entry_bytes), (1, 0));
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn the_largest_message_is_sealed_too() {
     world.send(0, Some(2), 0);
     world.pass(20 * SECOND);
     expect_no_loss(&mut world);
-    assert_eq!((world.ledger.deliveries, world.ledger.unverified), (2, 0));
+    assert_eq!(world.ledger.deliveries, 2);
 }
 
 #[test]
@@ -115,13 +115,10 @@ fn shortcuts_outrun_the_chain() {
 
 /// The sender cannot learn the key, so it drops the message after 15 s.
 #[test]
-fn a_message_that_a_strict_sender_drops_is_a_gap_and_holds_no_broadcast_back() {
+fn a_message_that_its_sender_drops_is_a_gap_and_holds_no_broadcast_back() {
     for broadcasts in [0, 1] {
-        let mut world = World::new(1, LogLimits::default());
-        (world.is_strict, world.has_member_links) = (true, false);
-        (0..3).for_each(|_| world.join());
-        world.settle();
-        (world.service.down_until, world.ledger.had_outage) = (world.tick + 30 * SECOND, true);
+        let mut world = chain(3, false);
+        world.service.down_until = world.tick + 30 * SECOND;
         world.send(0, Some(2), 100);
         (0..broadcasts).for_each(|_| assert!(world.send(0, None, 100)));
         world.pass(17 * SECOND);
@@ -134,21 +131,11 @@ fn a_message_that_a_strict_sender_drops_is_a_gap_and_holds_no_broadcast_back() {
 }
 
 #[test]
-fn strict_mode_refuses_an_older_member_both_ways() {
-    let mut world = World::new(1, LogLimits::default());
-    world.is_strict = true;
-    world.join();
-    world.is_strict = false;
-    world.join_as(true, false);
+fn a_member_without_a_key_is_sent_no_payload() {
+    let mut world = chain(3, false);
+    world.service.keys[2] = None;
+    world.send(0, Some(2), 10_000);
     world.settle();
-    world.send(0, Some(1), 100);
-    world.send(1, Some(0), 100);
-    world.send(1, None, 100);
-    world.settle();
-    let lost = |lost| LossTally { lost, ..LossTally::default() };
-    assert_eq!(
-        (&world.ledger.nodes[0].losses, &world.ledger.nodes[1].losses),
-        (&lost(1), &lost(2))
-    );
-    assert!(world.ledger.deliveries == 0 && world.ledger.gaps > 0 && world.entry_bytes < 500);
+    assert_eq!(world.ledger.nodes[0].losses, LossTally { lost: 1, ..LossTally::default() });
+    assert!((world.ledger.deliveries, world.ledger.gaps) == (0, 1) && world.entry_bytes < 1000);
 }

@@ -105,9 +105,9 @@ fn alter(entry: &mut EntryFrame, chance: &mut TestRng) {
     }
 }
 
-fn hostile_chain(seed: u64, is_strict: bool, nodes: usize) -> World {
+fn hostile_chain(seed: u64, nodes: usize) -> World {
     let mut world = World::new(seed, LogLimits::default());
-    (world.is_strict, world.has_member_links) = (is_strict, seed % 4 < 2);
+    world.has_member_links = seed % 4 < 2;
     (0..nodes).for_each(|_| world.join());
     world.settle();
     world.nodes[1].forger = Some(Forger::default());
@@ -129,69 +129,65 @@ fn talk(world: &mut World, ticks: u64) {
 
 #[test]
 #[ignore = "slow"]
-fn no_forgery_is_verified_and_strict_mode_delivers_none() {
+fn no_forgery_is_delivered() {
     let seeds = super::seeds().count() as u64 / 6;
-    let (mut forgeries, mut rejected) = (0, 0);
+    let (mut gaps, mut rejected) = (0, 0);
     for seed in 0..seeds {
-        let is_strict = seed % 2 == 1;
-        let mut world = hostile_chain(seed, is_strict, 4);
+        let mut world = hostile_chain(seed, 4);
         world.nodes[1].forger.as_mut().unwrap().rate = 10;
         talk(&mut world, 10 * SECOND);
         world.pass(5 * SECOND);
         assert_eq!(world.ledger.violation, None, "seed {seed}");
         assert!(!world.nodes[1].forger.as_ref().unwrap().has_read_private, "seed {seed}");
-        assert!(
-            world.ledger.deliveries > 20 && (!is_strict || world.ledger.unverified == 0),
-            "seed {seed}"
-        );
-        forgeries += world.ledger.unverified;
+        assert!(world.ledger.deliveries > 20, "seed {seed}");
+        gaps += world.ledger.gaps;
         rejected +=
             world.nodes.iter().map(|node| node.engine.transport.keyring.rejected()).sum::<u64>();
     }
-    assert!(forgeries > seeds && rejected > seeds, "{forgeries} unverified, {rejected} rejected");
+    assert!(gaps > seeds && rejected > seeds, "{gaps} gaps, {rejected} rejected");
 }
 
+/// This also shows that the forger recognises a text that is not sealed.
 #[test]
-fn a_forwarder_reads_what_goes_to_a_member_without_a_key() {
-    let mut world = hostile_chain(2, false, 2);
-    world.join_as(true, false);
-    world.settle();
-    world.send(0, Some(2), 100);
+fn an_addressed_message_without_a_seal_is_refused() {
+    let mut world = hostile_chain(2, 3);
+    let logs = &mut world.nodes[0].engine.transport.logs;
+    logs.send(logs.accept(Some(MemberId::from_raw(2)), payload(0, 0, true, 100)));
     world.settle();
     assert!(world.nodes[1].forger.as_ref().unwrap().has_read_private);
+    let ledger = &world.ledger;
+    assert_eq!((ledger.deliveries, ledger.gaps, ledger.nodes[0].losses.lost), (0, 1, 1));
 }
 
 #[test]
 fn a_newcomer_does_not_believe_the_replay_of_an_earlier_process() {
-    for is_strict in [false, true] {
-        let mut world = hostile_chain(3, is_strict, 3);
-        for _ in 0..5 {
-            world.send(0, None, 100);
-            world.pass(1);
-        }
-        world.settle();
-        [0, 2].into_iter().for_each(|node| world.crash(node));
-        world.pass(60 * SECOND);
-        world.join();
-        world.settle();
-        let (before, seen) = (world.ledger.deliveries, world.nodes[1].forger.take().unwrap().seen);
-        // It claims to have written them just now.
-        let renewed = seen.iter().map(|bytes| {
-            let mut frame = EntryStreamFrame::parse(bytes[0], &bytes[5..]).unwrap();
-            if let EntryStreamFrame::Clock(uptime)
-            | EntryStreamFrame::Short { frame: FanOutFrame { uptime, .. }, .. } = &mut frame
-            {
-                *uptime = 1 << 40;
-            }
-            let mut out = Vec::new();
-            frame.encode(&mut out);
-            out
-        });
-        world.inject(3, renewed.collect());
-        world.pass(SECOND);
-        let replayed = if is_strict { 0 } else { 5 };
-        assert_eq!((world.ledger.deliveries, world.ledger.unverified), (before, replayed));
+    let mut world = hostile_chain(3, 3);
+    for _ in 0..5 {
+        world.send(0, None, 100);
+        world.pass(1);
     }
+    world.settle();
+    [0, 2].into_iter().for_each(|node| world.crash(node));
+    world.pass(60 * SECOND);
+    world.join();
+    world.settle();
+    let (before, seen) = (world.ledger.deliveries, world.nodes[1].forger.take().unwrap().seen);
+    // It claims to have written them just now.
+    let renewed = seen.iter().map(|bytes| {
+        let mut frame = EntryStreamFrame::parse(bytes[0], &bytes[5..]).unwrap();
+        if let EntryStreamFrame::Clock(uptime)
+        | EntryStreamFrame::Short { frame: FanOutFrame { uptime, .. }, .. } = &mut frame
+        {
+            *uptime = 1 << 40;
+        }
+        let mut out = Vec::new();
+        frame.encode(&mut out);
+        out
+    });
+    world.inject(3, renewed.collect());
+    world.pass(SECOND);
+    assert_eq!(world.ledger.deliveries, before);
+    assert!(world.ledger.gaps > 0, "the replay has arrived");
 }
 
 #[test]
@@ -203,8 +199,8 @@ fn a_certificate_and_a_signature_hold_only_in_their_chain() {
     other.settle();
     other.send(0, None, 100);
     other.settle();
-    let mut world = hostile_chain(5, false, 3);
+    let mut world = hostile_chain(5, 3);
     world.inject(2, other.nodes[1].forger.take().unwrap().seen);
     world.pass(SECOND);
-    assert_eq!((world.ledger.deliveries, world.ledger.unverified), (0, 1));
+    assert_eq!((world.ledger.deliveries, world.ledger.gaps), (0, 1));
 }

@@ -13,13 +13,7 @@ use super::{
     },
     world::SECOND,
 };
-use crate::{
-    base::{
-        ids::{MemberId, MemberIdExt as _},
-        keys::MemberKey,
-    },
-    client::core::{keys::NodeKeys, tests::histories::guarantees::excuses::Excuse},
-};
+use crate::{base::keys::MemberKey, client::core::tests::histories::guarantees::excuses::Excuse};
 
 /// The times of the manual: how long an absent member is owed messages, and a node without a
 /// neighbour keeps them for a newcomer.
@@ -62,7 +56,6 @@ struct ReceivedFrom {
 #[derive(Default)]
 pub(super) struct NodeRecord {
     pub(super) started_at: u64,
-    has_answers: bool,
     key: Option<MemberKey>,
     pub(super) gone_at: Option<u64>,
     pub(super) has_left: bool,
@@ -92,16 +85,13 @@ pub(super) struct Ledger {
     pub(super) violation: Option<String>,
     pub(super) excuses: BTreeSet<Excuse>,
     pub(super) deliveries: u64,
-    pub(super) unverified: u64,
     pub(super) gaps: u64,
     pub(super) tick: u64,
     /// When the network was last not whole.
     pub(super) disturbed_at: u64,
     /// Whether a message must arrive in time once the network is whole.
     pub(super) is_timed: bool,
-    /// Without the service, an addressee's key may not be had.
-    pub(super) had_outage: bool,
-    /// A forger may drop and delay, so only verified messages are checked and counted as delivered.
+    /// A forger may drop and delay, so order, gaps and times are not checked.
     pub(super) is_under_attack: bool,
 }
 
@@ -110,10 +100,9 @@ impl Ledger {
         self.violation.get_or_insert(what);
     }
 
-    pub(super) fn join(&mut self, has_answers: bool, key: MemberKey) {
+    pub(super) fn join(&mut self, key: MemberKey) {
         self.nodes.push(NodeRecord {
             started_at: self.tick,
-            has_answers,
             key: Some(key),
             ..NodeRecord::default()
         });
@@ -148,20 +137,17 @@ impl Ledger {
         found.is_some()
     }
 
-    fn has_older_node(&self) -> bool {
-        self.nodes.iter().any(|node| !node.has_answers)
-    }
-
     pub(super) fn deliver(&mut self, node: usize, arrival: &ReaderEvent) {
-        if let ReaderEvent::Message(ArrivedMessage { key: None, .. }) = arrival {
-            self.unverified += 1;
-            if self.excuse(&[(Excuse::Forger, self.is_under_attack)]) {
-                return;
-            }
-        }
-        let (ReaderEvent::Message(ArrivedMessage { from, .. }) | ReaderEvent::Gap { from, .. }) =
-            arrival;
-        let sender = from.expect("every node has an id").number() as usize;
+        let sender = match *arrival {
+            ReaderEvent::Message(ArrivedMessage { from, .. }) => from,
+            ReaderEvent::Gap { from, .. } => match from {
+                Some(from) => from,
+                // A forger can invent a log without a sender.
+                None if self.is_under_attack => return,
+                None => panic!("every node has an id"),
+            },
+        };
+        let sender = sender.number() as usize;
         let from = self.nodes[node].received.entry(sender).or_default();
         let ReaderEvent::Message(ArrivedMessage { bytes, is_broadcast, key, .. }) = arrival else {
             (from.is_after_gap, from.had_gap, self.gaps) = (true, true, self.gaps + 1);
@@ -179,15 +165,11 @@ impl Ledger {
         self.nodes[node].first_at.get_or_insert(self.tick);
         let (sent, started_at) = (&self.nodes[sender].sent, self.nodes[node].started_at);
         let SentMessage { length, to, .. } = sent[number];
-        // A message that is signed over 1 s before a node's start may be a replay. The node skips
-        // it, unless the message's delay leaves its date in doubt.
-        let doubtful_ages = SECOND + 1..=SECOND + (self.tick - sent_at) / 4;
-        let is_doubtful = doubtful_ages.contains(&started_at.saturating_sub(sent_at));
         let what = if is_repeated || number < next && !self.is_under_attack {
             "a duplicate, or out of order"
         } else if *bytes != payload(sender, number, to.is_some(), length)
             || *is_broadcast != to.is_none()
-            || key.is_some() && *key != self.nodes[sender].key
+            || Some(*key) != self.nodes[sender].key
         {
             "altered"
         } else if to.is_some_and(|to| to != node) {
@@ -198,14 +180,6 @@ impl Ledger {
             && sent[next..number].iter().any(|it| it.addressees.iter().any(|it| it.0 == node))
         {
             "after a loss without a gap event"
-        } else if key.is_none()
-            && !self.excuse(&[
-                (Excuse::OlderNode, self.has_older_node()),
-                (Excuse::Unsealed, self.had_outage && to.is_some()),
-                (Excuse::SlightlyOlder, is_doubtful),
-            ])
-        {
-            "unverified"
         } else if sent_at < started_at
             && !self.excuse(&[
                 (Excuse::SlightlyOlder, started_at <= sent_at + SECOND),
@@ -269,10 +243,7 @@ impl Ledger {
                     }
                 }
             }
-            // With an older service or neighbour, an outcome is only an estimate.
-            if let Some(what) = self.false_alarm(sender, is_benign)
-                && !self.excuse(&[(Excuse::OlderNode, self.has_older_node())])
-            {
+            if let Some(what) = self.false_alarm(sender, is_benign) {
                 self.violate(what);
             }
         }
@@ -354,21 +325,5 @@ impl Ledger {
     /// A node that has gone may have missed a message without reading its gap event.
     fn has_gone(&self) -> bool {
         self.nodes.iter().any(|node| node.gone_at.is_some())
-    }
-}
-
-#[test]
-fn a_message_may_be_unverified_only_if_its_delay_leaves_its_age_in_doubt() {
-    for (age, delay, is_allowed) in [(3, 8, true), (3, 7, false), (1, 8, false), (0, 8, false)] {
-        let mut ledger = Ledger::default();
-        ledger.join(true, NodeKeys::of_number(0).public.signing);
-        let bytes = ledger.send(0, None, 8);
-        ledger.tick = age * SECOND;
-        ledger.join(true, NodeKeys::of_number(1).public.signing);
-        ledger.tick = delay * SECOND;
-        let from = Some(MemberId::from_raw(0));
-        let message = ArrivedMessage { from, bytes, is_broadcast: true, ..Default::default() };
-        ledger.deliver(1, &ReaderEvent::Message(message));
-        assert_eq!(ledger.violation.is_none(), is_allowed, "{age} s old, after {delay} s");
     }
 }

@@ -1,4 +1,4 @@
-//! Delivery alone, over simulated links: with tight buffers, older nodes and a forger.
+//! Delivery alone, over simulated links: with tight buffers and a forger.
 //! `EMNETCHAIN_DELIVERY_SEEDS=10000` selects the long form.
 
 mod direct;
@@ -34,7 +34,7 @@ const TIGHT: LogLimits = LogLimits {
 const TRAFFIC_TICKS: u64 = 25 * SECOND;
 
 /// Runs traffic and faults. Even seeds have only faults that must lose nothing between survivors;
-/// odd ones have tight limits, stalled readers, long outages, and older nodes and services too.
+/// odd ones have tight limits, stalled readers and long outages too.
 fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
     let is_benign = seed.is_multiple_of(2);
     let mut world = World::new(seed, if is_benign { LogLimits::default() } else { TIGHT });
@@ -43,10 +43,8 @@ fn simulate(seed: u64, planted: Option<PlantedFault>) -> World {
     world.ledger.is_timed = is_benign;
     world.has_member_links = !seed.is_multiple_of(7);
     world.is_large_room = seed % 4 >= 2;
-    let has_answers = seed % 10 != 1;
     let join = |world: &mut World| {
-        let is_older = seed % 10 == 3 && world.chance.between(0, 1) == 0;
-        world.join_as(is_older, has_answers && !is_older);
+        world.join();
         world.nodes.last_mut().unwrap().line =
             (world.chance.between(0, 3) == 0).then_some(SLOW_LINE);
         // A sender that crashes is held only to what it has flushed, so most programs keep
@@ -109,7 +107,7 @@ fn inject_fault(world: &mut World, node: usize, is_benign: bool) {
         5 => world.break_link(node, Part::Head),
         6 if world.nodes[node].busy.end < tick => world.nodes[node].busy = tick..until,
         7 if !is_benign || world.ledger.disturbed_at < tick => world.stop_relay(until),
-        8 if !is_benign => (world.service.down_until, world.ledger.had_outage) = (until, true),
+        8 if !is_benign => world.service.down_until = until,
         _ => {}
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct SimService {
     pub(super) down_until: u64,
     tick: u64,
     pub(super) chain: &'static str,
-    keys: Vec<Option<PublicKeys>>,
+    pub(super) keys: Vec<Option<PublicKeys>>,
     /// The ticks in which it was up.
     log_time: u64,
 }
@@ -40,23 +40,17 @@ fn issuer() -> Ed25519KeyPair {
 }
 
 impl SimService {
-    pub(super) fn join(
-        &mut self,
-        tick: u64,
-        keys: Option<PublicKeys>,
-        now: Instant,
-    ) -> Option<Certified> {
+    pub(super) fn join(&mut self, tick: u64, keys: PublicKeys, now: Instant) -> Certified {
         let node = self.seen_at.len();
         self.order.push(node);
         self.seen_at.push(Some(tick));
-        self.keys.push(keys);
-        Some(Certified {
+        self.keys.push(Some(keys));
+        Certified {
             issuer: IssuerKey(issuer().public_key().as_ref().try_into().unwrap()),
             chain: self.chain.into(),
-            certificate: self.certify(node)?,
+            certificate: self.certify(node).unwrap(),
             requested_at: now,
-            is_strict: false,
-        })
+        }
     }
 
     fn certify(&self, node: usize) -> Option<MemberCertificate> {

@@ -77,8 +77,6 @@ pub(super) struct SimNode {
     pub(super) life: Life,
     /// How far its clock lags.
     lag: u64,
-    /// It has no keys, and neither sends nor knows the frames that an earlier release lacks.
-    is_older: bool,
     pub(super) forger: Option<Forger>,
     /// Bytes in a tick that it can receive on a link.
     pub(super) line: Option<usize>,
@@ -110,8 +108,7 @@ pub(super) struct World {
     pub(super) planted: Option<PlantedFault>,
     pub(super) nodes: Vec<SimNode>,
     pub(super) service: SimService,
-    /// Whether nodes join in strict mode, and whether further links can come up.
-    pub(super) is_strict: bool,
+    /// Whether further links can come up.
     pub(super) has_member_links: bool,
     /// Whether the service says that the room is too large for a mesh, so that broadcasts take
     /// trees.
@@ -137,7 +134,6 @@ impl World {
             planted: None,
             nodes: Vec::new(),
             service: SimService::default(),
-            is_strict: false,
             has_member_links: true,
             is_large_room: false,
             relay_down_until: 0,
@@ -154,28 +150,22 @@ impl World {
     }
 
     pub(super) fn join(&mut self) {
-        self.join_as(false, true);
-    }
-
-    /// Adds a node. One that lacks `has_answers` has an older service.
-    pub(super) fn join_as(&mut self, is_older: bool, has_answers: bool) {
-        let (node, since) = (self.nodes.len(), self.tick);
+        let since = self.tick;
         let (keys, now) =
             (NodeKeys::of_number(self.chance.next()), self.start + TICK * since as u32);
-        let certified = self.service.join(since, has_answers.then_some(keys.public), now);
+        let certified = self.service.join(since, keys.public, now);
         let chance = Mutex::new(TestRng::from_seed(self.chance.next()));
         let rng = Arc::new(move || chance.lock().unwrap().next().into());
-        let mut engine = ReliableDelivery::new(keys, self.is_strict, rng, now);
+        let mut engine = ReliableDelivery::new(keys, rng, now);
         (engine.transport.logs.limits, engine.transport.logs.planted) = (self.limits, self.planted);
-        engine.handle_welcome(Some(MemberId::from_raw(node as u64)), has_answers, certified);
-        self.ledger.join(has_answers, engine.transport.keyring.own_key());
+        engine.handle_welcome(certified);
+        self.ledger.join(engine.transport.keyring.own_key());
         self.nodes.push(SimNode {
             engine,
             sides: Sides(PARTS.map(|_| SimSide { since, ..SimSide::default() })),
             links: SimLinks::default(),
             life: Life::Running,
             lag: 0,
-            is_older,
             forger: None,
             line: None,
             pace: None,
@@ -399,19 +389,10 @@ impl World {
 
     fn open(&mut self, [first, second]: [(usize, LinkId); 2], is_shortcut: bool) {
         self.links += 1;
-        let has_direct_stream = !self.nodes[first.0].is_older && !self.nodes[second.0].is_older;
         for ((node, id), (peer, _)) in [(first, second), (second, first)] {
             let (serial, key, path) =
                 (self.links, self.nodes[peer].engine.transport.keyring.own_key(), LinkPath::Direct);
-            let link = OpenLink {
-                id,
-                serial,
-                key,
-                path,
-                is_shortcut,
-                has_direct_stream,
-                has_grace: false,
-            };
+            let link = OpenLink { id, serial, key, path, is_shortcut, has_grace: false };
             self.nodes[node].links.ends.insert(id, SimLink::new(link, peer, self.tick));
         }
     }
@@ -435,12 +416,9 @@ impl World {
 
     /// Opens a further link if both can have one. It replaces any that either still has.
     pub(super) fn link_members(&mut self, node: usize, peer: usize, is_shortcut: bool) {
-        let can_link = |it: usize| {
-            self.is_running(it) && self.nodes[it].engine.transport.keyring.own().is_some()
-        };
         let has_path =
             self.has_member_links && self.service.is_up() && self.tick >= self.relay_down_until;
-        if has_path && node != peer && can_link(node) && can_link(peer) {
+        if has_path && node != peer && self.is_running(node) && self.is_running(peer) {
             let end = |node, peer| (node, LinkId::Member(MemberId::from_raw(peer as u64)));
             self.open([end(node, peer), end(peer, node)], is_shortcut);
         }
@@ -517,11 +495,6 @@ impl World {
     }
 
     fn transmit(&mut self, node: usize) {
-        for part in PARTS {
-            if self.nodes[node].sides[part].mode == SideMode::Broken {
-                assert!(self.nodes[node].engine.transport.logs.poll_bridged(part).is_none());
-            }
-        }
         let ids = self.link_ids(node);
         for id in &ids {
             // An end whose peer is gone goes on writing until it has noticed.
@@ -551,11 +524,7 @@ impl World {
     fn carry(&mut self, node: usize, id: LinkId, stream: OutStream, frame: Vec<u8>) {
         let (tick, peer) = (self.tick as usize, self.nodes[node].links.ends[&id].peer);
         let (mut at, line) = (self.arrival(), self.nodes[peer].line);
-        let has_older = self.nodes[node].is_older || self.nodes[peer].is_older;
-        if has_older && stream == OutStream::Control && !b"prs".contains(&frame[0]) {
-            return;
-        }
-        if frame[0] == b'c' && !has_older {
+        if frame[0] == b'c' {
             self.check_is_wanted(node, id, &EntryFrame::parse(b'c', &frame[5..]).unwrap());
         }
         if frame[0] == b's'
@@ -582,8 +551,7 @@ impl World {
     /// Checks that a node is sent a chunk only if it is owed the chunk, or has asked for it. A
     /// sender that has no other neighbour may also leave a bounded amount of chunks in its care.
     fn check_is_wanted(&mut self, sender: usize, id: LinkId, frame: &EntryFrame) {
-        let is_neighbour =
-            |mode: &SideMode| matches!(mode, SideMode::Linked(_) | SideMode::Bridged(_));
+        let is_neighbour = |mode: &SideMode| matches!(mode, SideMode::Linked(_));
         let has_both_neighbours = self.nodes[sender].modes().iter().all(is_neighbour);
         let node = self.nodes[sender].links.ends[&id].peer;
         let age = u64::from(frame.age) / TICK.as_millis() as u64;

@@ -1,11 +1,10 @@
 //! Finds the key with which to seal messages for a recipient, by asking the service for its
-//! certificate. Certificates also arrive with a member's messages and links, so a message has to
-//! wait for the service only at first contact. That wait is always bounded.
+//! certificate. Keys also come with the member list, and with a member's messages and links. So a
+//! message waits for the service only if its recipient is a stranger. That wait is always bounded.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    super::logs::SideMode,
     LocalTime, MessageTransport,
     timing::{
         ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, REFRESH_INTERVAL, REQUEST_INTERVAL, RETRY_INTERVAL,
@@ -26,9 +25,9 @@ const LOOKUPS_MAX: TableBound = TableBound::new(4096, 10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keying {
     Sealed,
-    /// No key is available: the member or the service is too old, or the service did not answer in
-    /// time. The message travels unsealed, or is dropped in strict mode.
-    Plain,
+    /// No key is available: the member has none, or the service did not answer in time. The message
+    /// is dropped.
+    Keyless,
     /// The service says that the member is not in the chain.
     Gone,
     /// The service has not answered yet. The message waits, and is reconsidered at this time.
@@ -52,14 +51,12 @@ pub(crate) struct KeyLookups {
     members: BTreeMap<MemberId, KeyLookup>,
     due: Vec<MemberId>,
     next_request_at: LocalTime,
-    welcomed_at: Option<LocalTime>,
 }
 
 impl KeyLookups {
     /// Begins a session with the service. Lookups that had timed out are forgotten, because the
     /// service can now answer them.
-    pub(crate) fn handle_welcome(&mut self, now: LocalTime) {
-        self.welcomed_at = Some(now);
+    pub(crate) fn handle_welcome(&mut self) {
         self.members.retain(|_, lookup| lookup.is_answered || lookup.outcome.is_none());
     }
 
@@ -77,7 +74,7 @@ impl KeyLookups {
         }
         let lookup = members.entry(member).or_default();
         // A result that has not been used for a while is discarded. A member that had no key may
-        // have restarted with one, and the old result would have its messages sent unsealed.
+        // have restarted with one, and the old result would have its messages dropped.
         let lifetime = if lookup.is_answered { 2 * ABSENCE_MAX } else { DETOUR_WAIT };
         if lookup.asked_at.is_none() || lookup.used_at + lifetime <= now {
             *lookup = KeyLookup { since: now, ..KeyLookup::default() };
@@ -97,15 +94,12 @@ impl MessageTransport {
     /// Returns whether a message for a member can be sealed, and schedules a request for the
     /// member's certificate if one is due.
     pub(crate) fn keying(&mut self, member: MemberId) -> Keying {
-        if Some(member) == self.logs.id() || self.is_older_neighbour(member) {
-            return Keying::Plain;
+        // A message to this node itself never leaves it.
+        if Some(member) == self.logs.id() {
+            return Keying::Keyless;
         }
         let now = self.now();
-        let welcomed_at = self.lookups.welcomed_at;
-        if welcomed_at.is_some() && self.keyring.own().is_none() {
-            return Keying::Plain;
-        }
-        let is_known = self.keyring.certificate_of(member).is_some();
+        let is_known = self.keyring.key_of(member).is_some();
         // A certificate that the keyring has forgotten gets a new lookup, with the full time.
         let was_certified = |it: &KeyLookup| it.is_answered && it.outcome.is_none();
         if !is_known && self.lookups.members.get(&member).is_some_and(was_certified) {
@@ -114,17 +108,22 @@ impl MessageTransport {
         let is_open = self.lookups.members.get(&member).is_none_or(|it| it.outcome.is_none());
         let interval = if is_open && !is_known { RETRY_INTERVAL } else { REFRESH_INTERVAL };
         let lookup = self.lookups.ask(member, interval, now);
-        let deadline = match welcomed_at.filter(|_| !self.keyring.is_strict) {
-            Some(welcomed_at) => lookup.since.max(welcomed_at) + DETOUR_WAIT,
-            None => lookup.since + LINK_DELIVERY_TIMEOUT,
-        };
+        let deadline = lookup.since + LINK_DELIVERY_TIMEOUT;
         match lookup.outcome {
             _ if is_known => Keying::Sealed,
             Some(outcome) => outcome,
             None if now < deadline => {
                 Keying::Unknown(deadline.min(lookup.asked_at.unwrap_or(now) + interval))
             }
-            None => *lookup.outcome.insert(Keying::Plain),
+            None => *lookup.outcome.insert(Keying::Keyless),
+        }
+    }
+
+    /// Requests a member's certificate if its key is not known, in case the service fails before
+    /// the first message to that member.
+    pub(crate) fn prefetch_key(&mut self, member: MemberId) {
+        if Some(member) != self.logs.id() && self.keyring.key_of(member).is_none() {
+            self.lookups.ask(member, REFRESH_INTERVAL, self.now());
         }
     }
 
@@ -163,17 +162,8 @@ impl MessageTransport {
         }
     }
 
-    /// Returns whether a member is a neighbour whose link shows that it runs a release without
-    /// keys. Messages to such a neighbour need not wait for the service.
-    fn is_older_neighbour(&self, member: MemberId) -> bool {
-        self.logs.side_of_neighbour(member).is_some_and(|part| {
-            let is_bridged = matches!(self.logs.mode(part), SideMode::Bridged(_));
-            is_bridged || self.peers.get(part.into()).is_some_and(|it| !it.link.has_direct_stream)
-        })
-    }
-
     /// Returns the members whose certificates should now be requested. They count as requested, so
-    /// call this only during a session with a service that issues certificates.
+    /// call this only during a session with the service.
     pub(crate) fn poll_key_request(&mut self) -> Option<Vec<MemberId>> {
         self.lookups.deadline().filter(|at| *at <= self.now())?;
         self.lookups.next_request_at = self.now() + REQUEST_INTERVAL;
@@ -196,16 +186,12 @@ impl MessageTransport {
                 return;
             }
             KeyAnswer::Unassigned | KeyAnswer::Gone => Some(Keying::Gone),
-            KeyAnswer::Keyless => Some(Keying::Plain),
+            KeyAnswer::Keyless => Some(Keying::Keyless),
             KeyAnswer::Certified(_) => None,
         };
-        // The service's answer replaces a cached certificate even if that has a later date, because
-        // restoring the service from a backup sets its clock back.
-        self.keyring.forget_member(member);
-        if let KeyAnswer::Certified(certificate) = answer {
-            self.logs.note_member(&certificate, REFRESH_INTERVAL);
-            self.keyring.accept(*certificate);
-        }
+        let certificate = if let KeyAnswer::Certified(it) = answer { Some(*it) } else { None };
+        certificate.iter().for_each(|it| self.logs.note_member(it, REFRESH_INTERVAL));
+        self.keyring.replace(member, certificate);
         lookup.outcome = outcome;
         lookup.is_answered = true;
     }

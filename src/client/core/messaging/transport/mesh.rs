@@ -8,16 +8,15 @@
 //!
 //! # Invariants
 //!
-//! A peer is sent the mesh's frames only while it reports its neighbours, so an older node never
-//! gets them. A report that is stale or false cannot lose a reliable message, because the chain
-//! still brings each entry to every member that does not say that it has the entry.
+//! A peer is sent the mesh's frames only while it reports its neighbours. A report that is stale
+//! or false cannot lose a reliable message, because the chain still brings each entry to every
+//! member that does not say that it has the entry.
 
 use std::time::Duration;
 
 use super::{
     super::{
         clock::{LinkClock, LocalTime},
-        logs::SideMode,
         timing::{REPAIR_TIME, TRANSIT_TIME},
         trust::BatchProof,
     },
@@ -149,14 +148,13 @@ impl MessageTransport {
 
     /// Returns the report that this node's peers should have.
     pub(crate) fn own_report(&self) -> NeighbourReport {
-        let neighbour = |part: Part| match (self.peers.get(part.into()), self.logs.mode(part)) {
-            (Some(peer), _) => {
+        let neighbour = |part: Part| match self.peers.get(part.into()) {
+            Some(peer) => {
                 let certificate = peer.certificate.as_ref();
                 let process = certificate.map(|it| ReportedNeighbour::Process(it.member, it.log));
                 process.unwrap_or(ReportedNeighbour::Unidentified)
             }
-            (None, SideMode::Bridged(_)) => ReportedNeighbour::Legacy,
-            (None, _) => ReportedNeighbour::Nobody,
+            None => ReportedNeighbour::Nobody,
         };
         self.mesh.is_small_room.then(|| Sides(Part::BOTH.map(neighbour)))
     }
@@ -246,13 +244,9 @@ impl MessageTransport {
 
     /// Returns whether this node fans out, given the number of other processes that it knows.
     ///
-    /// That number guards against a room that has grown since the service last gave its size. A
-    /// room with a legacy node has no mesh: that node relies on getting each broadcast from the
-    /// sender's side only, and passes it on hop by hop.
+    /// That number guards against a room that has grown since the service last gave its size.
     fn may_fan_out(&self, others: usize) -> bool {
-        self.mesh.is_small_room
-            && others < SMALL_ROOM_MAX
-            && self.reported_neighbours().all(|it| it != ReportedNeighbour::Legacy)
+        self.mesh.is_small_room && others < SMALL_ROOM_MAX
     }
 
     /// Chooses the members that get the last offered broadcast straight from this node. Returns

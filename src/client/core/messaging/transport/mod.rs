@@ -150,8 +150,8 @@ impl MessageTransport {
     /// to the neighbours that have not pruned this node.
     ///
     /// Otherwise the chain carries the entry away from its sender, and the tree only brings early
-    /// copies. Older nodes expect that. An addressed entry always takes the chain, where its
-    /// receipt is issued.
+    /// copies. That is so while a new link leaves the chain's length unknown. An addressed entry
+    /// always takes the chain, where its receipt is issued.
     fn is_chain_pruned(&self, frame: &EntryFrame) -> bool {
         frame.chunk.as_ref().is_some_and(|chunk| chunk.to.is_none())
             && self.count_chain().is_some()
@@ -254,7 +254,7 @@ impl MessageTransport {
         let now = self.now();
         let by_chain = Sides([is_in_log; 2]);
         for id in self.choose_branches(frame.log, copy_of(frame), &mut served, by_chain) {
-            let served = self.served_list(id, &served);
+            let served = self.served_list(&served);
             if let Some(peer) = self.peers.get_mut(id) {
                 peer.write_early(frame.clone(), proof, served, now);
             }

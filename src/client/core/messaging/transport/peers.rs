@@ -1,5 +1,4 @@
-//! Messaging's state for each encrypted link: who the peer is, its clock, and the link's rate
-//! limits.
+//! Messaging's state for each link: who the peer is, its clock, and the link's rate limits.
 //!
 //! # Invariants
 //!
@@ -32,7 +31,7 @@ use crate::{
         certificate::MemberCertificate,
         direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
         entry_stream::EntryStreamFrame,
-        mesh::{FanOutFrame, NeighbourReport, OLDER_SMALL_MESSAGE_BYTES_MAX},
+        mesh::{FanOutFrame, NeighbourReport},
         multicast::{EntryFrame, MessageLogId},
         tree::TreeFrame,
     },
@@ -109,7 +108,7 @@ pub(crate) struct InboundStream {
     pub(crate) acked_at: LocalTime,
 }
 
-/// Messaging's state for one encrypted link, to a neighbour or to any other member.
+/// Messaging's state for one link, to a neighbour or to any other member.
 #[derive(Debug)]
 pub(crate) struct PeerState {
     pub(crate) link: OpenLink,
@@ -126,17 +125,14 @@ pub(crate) struct PeerState {
     pub(crate) report: NeighbourReport,
     /// The report that this node has last sent to the peer.
     sent_report: NeighbourReport,
-    /// Whether the peer takes part in trees. It then also reads short entries, and delivers the
-    /// datagrams that it is asked to pass on.
-    pub(crate) has_trees: bool,
-    /// The number of nodes beyond a neighbour, if they all take part in trees.
+    /// The number of nodes beyond a neighbour, once it has reported that.
     pub(super) beyond: Option<u8>,
     sent_beyond: Option<TreeFrame>,
     /// Encoded frames about trees that wait for the control stream.
     tree_frames: Vec<u8>,
     pub(crate) reader: ProofReader,
     writer: ProofWriter,
-    /// The estimate of the peer's clock. `None` until it sends one, which older releases never do.
+    /// The estimate of the peer's clock. `None` until it sends a reading.
     pub(crate) clock: Option<LinkClock>,
     /// When the peer wrote the entries that are now being read. Their ages count from this time.
     pub(crate) written_at: Option<LocalTime>,
@@ -164,7 +160,6 @@ impl PeerState {
         Self {
             link,
             opened_at: now,
-            has_trees: false,
             beyond: None,
             sent_beyond: None,
             tree_frames: Vec::new(),
@@ -200,6 +195,11 @@ impl PeerState {
         self.certificate = presented.and_then(|certificate| keyring.accept(certificate));
     }
 
+    /// Returns whether the peer's certificate has arrived, valid or not.
+    pub(crate) fn has_presented(&self) -> bool {
+        self.presented.is_some()
+    }
+
     /// Notes a frame of the control stream, and returns whether it is the first.
     pub(crate) fn begin(&mut self) -> bool {
         !std::mem::replace(&mut self.has_begun, true)
@@ -221,9 +221,7 @@ impl PeerState {
 
     /// Returns whether the link can take a copy of a broadcast ahead of the chain.
     pub(super) fn takes(&mut self, copy: BroadcastCopy, now: LocalTime) -> bool {
-        (self.has_trees || copy.length <= OLDER_SMALL_MESSAGE_BYTES_MAX)
-            && (!copy.is_reliable || self.early.len() < EARLY_BYTES_MAX)
-            && self.send_budget.has_room(now)
+        (!copy.is_reliable || self.early.len() < EARLY_BYTES_MAX) && self.send_budget.has_room(now)
     }
 
     /// Counts frames that the peer will count against its limit for reading.
@@ -236,15 +234,15 @@ impl PeerState {
         matches!(self.link.id, LinkId::Neighbour(_)) || self.link.is_shortcut
     }
 
-    /// Queues a frame for a peer that takes part in trees, and returns whether it has. GRAFT is
-    /// never refused, and needs no limit because each follows a PRUNE.
+    /// Queues a frame about trees, and returns whether it has. GRAFT is never refused, and needs no
+    /// limit because each follows a PRUNE.
     pub(super) fn queue_tree_frame(&mut self, frame: TreeFrame) -> bool {
         let has_room =
             self.tree_frames.len() < TREE_BYTES_MAX || matches!(frame, TreeFrame::Graft(_));
-        if self.has_trees && has_room {
+        if has_room {
             frame.encode(&mut self.tree_frames);
         }
-        self.has_trees && has_room
+        has_room
     }
 
     /// Queues a BEYOND frame if the count has changed. If `may_wait`, only the first is queued.
@@ -285,8 +283,7 @@ impl PeerState {
         own: Option<&Arc<MemberCertificate>>,
         now: LocalTime,
     ) {
-        let is_presented =
-            self.own.as_ref() == own || own.is_none() || !self.link.has_direct_stream;
+        let is_presented = self.own.as_ref() == own || own.is_none();
         if !is_presented || self.ack.is_some() || !self.tree_frames.is_empty() {
             channel.send(OutStream::Control, &mut |out| {
                 if let Some(own) = own.filter(|own| self.own.as_ref() != Some(own)) {
@@ -370,11 +367,10 @@ impl PeerState {
         out: &mut Vec<u8>,
     ) -> usize {
         let has_payload = frame.chunk.as_ref().is_some_and(|chunk| !chunk.is_received);
-        if let Some(proof) = proof.filter(|_| has_payload && self.link.has_direct_stream) {
+        if let Some(proof) = proof.filter(|_| has_payload) {
             let uptime = now.millis_since(LocalTime::START);
             let entries = std::slice::from_ref(&frame);
-            if self.has_trees
-                && !frame.is_fetched
+            if !frame.is_fetched
                 && served.as_ref().is_none_or(Vec::is_empty)
                 && let Some(short) =
                     FanOutFrame::pack(proof.signer.member, uptime, &proof.batch, entries)
@@ -396,14 +392,14 @@ impl PeerState {
     }
 
     fn tell_time(&mut self, now: LocalTime, out: &mut Vec<u8>) {
-        if self.link.has_direct_stream && self.told_at != Some(now) {
+        if self.told_at != Some(now) {
             self.told_at = Some(now);
             EntryStreamFrame::Clock(now.millis_since(LocalTime::START)).encode(out);
         }
     }
 }
 
-/// All encrypted links that are up.
+/// All links that are up.
 #[derive(Debug, Default)]
 pub(crate) struct PeerStates {
     links: BTreeMap<LinkId, PeerState>,
@@ -492,7 +488,7 @@ impl PeerStates {
         let ids = [Part::Tail.into(), Part::Head.into(), LinkId::Member(member)];
         let mut links = ids.map(|id| {
             let peer = self.links.get(&id).filter(|peer| peer.member() == Some(member));
-            peer.map(|peer| peer.link).filter(|link| link.has_direct_stream)
+            peer.map(|peer| peer.link)
         });
         links.sort_by_key(|link| link.is_none_or(|link| link.path != LinkPath::Direct));
         links.into_iter().flatten()

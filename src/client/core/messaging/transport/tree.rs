@@ -16,7 +16,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    super::{clock::LocalTime, logs::SideMode, timing::TRANSIT_TIME},
+    super::{clock::LocalTime, timing::TRANSIT_TIME},
     MessageTransport,
     peers::{BroadcastCopy, PeerStates},
 };
@@ -126,19 +126,18 @@ impl BroadcastTrees {
     }
 }
 
-/// What the nodes along the chain understand.
+/// The length of the chain.
 impl MessageTransport {
-    /// Returns the number of nodes on one side, or `None` unless they all take part in trees.
+    /// Returns the number of nodes on one side, or `None` while a new link leaves it unknown.
     /// Counting stops at [`SMALL_ROOM_MAX`], so that a join in a long chain changes few counts.
     pub(crate) fn count_side(&self, part: Part) -> Option<u8> {
         match self.peers.get(part.into()) {
             Some(peer) => Some(peer.beyond?.saturating_add(1).min(SMALL_ROOM_MAX as u8)),
-            None if matches!(self.logs.mode(part), SideMode::Bridged(_)) => None,
             None => Some(0),
         }
     }
 
-    /// Returns the number of nodes in the chain, or `None` unless they all take part in trees.
+    /// Returns the number of nodes in the chain, or `None` while a new link leaves it unknown.
     pub(super) fn count_chain(&self) -> Option<usize> {
         Some(usize::from(self.count_side(Part::Tail)? + 1 + self.count_side(Part::Head)?))
     }
@@ -147,11 +146,11 @@ impl MessageTransport {
     pub(super) fn report_beyond(&mut self) {
         let now = self.now();
         let counts = Sides(Part::BOTH.map(|part| self.count_side(part)));
-        // A new neighbour's frame is about to come. Reporting it as an older node meanwhile would
+        // A new neighbour's frame is about to come. Reporting an unknown number meanwhile would
         // send two frames along the whole chain for every join.
         let is_awaited = Sides(Part::BOTH.map(|part| {
             let peer = self.peers.get(part.into());
-            peer.is_some_and(|it| !it.has_trees && now < it.opened_at + TRANSIT_TIME)
+            peer.is_some_and(|it| it.beyond.is_none() && now < it.opened_at + TRANSIT_TIME)
         }));
         for peer in self.peers.iter_mut() {
             match peer.link.id {
@@ -193,7 +192,7 @@ impl MessageTransport {
         let (Some(tree), Some(peer)) = (self.trees.0.get_mut(&log), self.peers.get_mut(id)) else {
             return;
         };
-        if !peer.has_trees || tree.parent.is_none_or(|parent| parent == peer.link.serial) {
+        if tree.parent.is_none_or(|parent| parent == peer.link.serial) {
             return;
         }
         // A link that is pruned already is pruned again, because the peer may have forgotten.
@@ -212,7 +211,7 @@ impl MessageTransport {
         let Some(peer) = self.peers.get_mut(id) else { return };
         let serial = peer.link.serial;
         let log = match frame {
-            TreeFrame::Beyond(count) => return (peer.has_trees, peer.beyond) = (true, count),
+            TreeFrame::Beyond(count) => return peer.beyond = count,
             TreeFrame::Prune(log)
             | TreeFrame::Graft(log)
             | TreeFrame::Stop(log)
@@ -308,7 +307,7 @@ impl MessageTransport {
             };
             neighbours += 1;
             // A copy that the chain is sure to bring as well must not use up the relay's quota.
-            let is_needed = peer.has_trees && !copy.is_reliable;
+            let is_needed = !copy.is_reliable;
             if by_chain[part] {
                 served.push(member);
             } else if (is_needed || peer.link.path == LinkPath::Direct) && peer.takes(copy, now) {
@@ -340,10 +339,9 @@ impl MessageTransport {
         chosen
     }
 
-    /// Returns the members to name as served in a copy for one link. A peer that prunes needs no
-    /// such list, except in a small room, where it names the members that the mesh has served.
-    pub(crate) fn served_list(&self, id: LinkId, served: &[MemberId]) -> Vec<MemberId> {
-        let has_trees = self.peers.get(id).is_some_and(|peer| peer.has_trees);
-        if has_trees && !self.is_small_room() { Vec::new() } else { served.to_vec() }
+    /// Returns the members to name as served in a copy. Pruning makes such a list needless, except
+    /// in a small room, where it names the members that the mesh has served.
+    pub(crate) fn served_list(&self, served: &[MemberId]) -> Vec<MemberId> {
+        if self.is_small_room() { served.to_vec() } else { Vec::new() }
     }
 }

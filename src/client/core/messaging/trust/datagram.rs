@@ -59,9 +59,10 @@ pub(crate) enum DatagramVerdict {
     Verified(Arc<MemberCertificate>),
     /// The sequence number has been accepted before, or is too old for the replay window.
     Repeated(Arc<MemberCertificate>),
-    /// The sender's certificate is not known, or the timestamp is too old to rule out a replay.
+    /// The signature is right, but its timestamp is too old for this node to rule out a replay.
+    Stale(Arc<MemberCertificate>),
+    /// The signature is wrong, or the sender's certificate is not known.
     Unverified,
-    Forged,
 }
 
 impl Keyring {
@@ -122,18 +123,19 @@ impl Keyring {
             return DatagramVerdict::Repeated(Arc::clone(&known.certificate));
         }
         let peer = peer.filter(|it| it.member == from && it.log == datagram.log);
-        let known =
-            peer.or(known.map(|it| &it.certificate)).filter(|it| it.member == from).cloned();
+        let known = [peer, known.map(|it| &it.certificate), self.certificate_of(from)];
+        let is_signer = |it: &&Arc<MemberCertificate>| it.member == from && it.log == datagram.log;
+        let known = known.into_iter().flatten().find(is_signer).cloned();
         let attached = || self.accept(datagram.certificate.clone()?);
         let Some(signer) = known.or_else(attached).filter(|it| it.log == datagram.log) else {
             return DatagramVerdict::Unverified;
         };
         let signed = datagram.signed_bytes(&self.chain, signer.member);
         if peer.is_none() && !self.verify(&signer, &signed, &datagram.signature) {
-            return DatagramVerdict::Forged;
+            return DatagramVerdict::Unverified;
         }
         if peer.is_none() && !self.is_fresh_datagram(datagram.time) {
-            return DatagramVerdict::Unverified;
+            return DatagramVerdict::Stale(signer);
         }
         self.pass(&signer, datagram.number, datagram.time, now);
         DatagramVerdict::Verified(signer)

@@ -4,16 +4,18 @@
 //!
 //! - [`batch`]: signatures of log entries.
 //! - [`seal`]: envelopes that only their recipient can open.
+//! - [`listed`]: the keys in the member list, which are sealed for if no certificate is known.
 //! - [`datagram`]: signatures of unreliable broadcasts, and protection against their replay.
 //!
 //! # Invariants
 //!
 //! A certificate is accepted only if a service that this node has joined issued it for this chain.
-//! A wrong signature gets a message dropped. A missing signature only leaves it unverified, because
-//! older nodes strip signatures when they forward.
+//! An entry with a wrong signature is dropped. An entry without a signature keeps its place in its
+//! log, and becomes a gap for its recipients.
 
 mod batch;
 mod datagram;
+mod listed;
 mod seal;
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,7 @@ pub(super) use self::{
     datagram::DatagramVerdict,
     seal::{OpenedEnvelope, SealPurpose},
 };
-use self::{datagram::DatagramSenders, seal::SealKeys};
+use self::{datagram::DatagramSenders, listed::ListedKeys, seal::SealKeys};
 use super::{
     clock::{LocalTime, ServiceClock, ServiceReading},
     timing::ABSENCE_MAX,
@@ -65,6 +67,7 @@ pub(crate) struct Keyring {
     /// Each member's certificate, and the value of `accepted` when it was last seen.
     members: BTreeMap<MemberId, (Arc<MemberCertificate>, u64)>,
     accepted: u64,
+    listed: ListedKeys,
     /// The members that the host or an operator has removed. They must be listed in order to drop
     /// their messages, because their certificates are still valid. The latest is last.
     removed: VecDeque<MemberId>,
@@ -77,15 +80,12 @@ pub(crate) struct Keyring {
     forgotten_until: u64,
     seals: SealKeys,
     datagrams: DatagramSenders,
-    /// Strict mode: the node delivers no message whose sender is unverified, and lets no addressed
-    /// message cross other members unencrypted.
-    pub(super) is_strict: bool,
     rejected: u64,
     rng: RandomSource,
 }
 
 impl Keyring {
-    pub(super) fn new(keys: Arc<NodeKeys>, is_strict: bool, rng: RandomSource) -> Self {
+    pub(super) fn new(keys: Arc<NodeKeys>, rng: RandomSource) -> Self {
         Self {
             keys,
             chain: String::new(),
@@ -93,13 +93,13 @@ impl Keyring {
             own: None,
             members: BTreeMap::new(),
             accepted: 0,
+            listed: ListedKeys::default(),
             removed: VecDeque::new(),
             remembered: Default::default(),
             clock: ServiceClock::default(),
             forgotten_until: 0,
             seals: SealKeys::default(),
             datagrams: DatagramSenders::default(),
-            is_strict,
             rejected: 0,
             rng,
         }
@@ -112,7 +112,7 @@ impl Keyring {
         requested_at: LocalTime,
         now: LocalTime,
     ) {
-        let Certified { issuer, chain, certificate, is_strict, .. } = certified;
+        let Certified { issuer, chain, certificate, .. } = certified;
         let reading = ServiceReading { time: certificate.issued_at, requested_at, replied_at: now };
         if self.clock.handle_welcome(reading) {
             // Newcomers would be distrusted until the restored service had caught up.
@@ -126,6 +126,7 @@ impl Keyring {
             self.issuers.insert(0, issuer);
             self.issuers.truncate(ISSUERS_MAX);
             self.members.clear();
+            self.listed = ListedKeys::default();
             self.removed.clear();
         }
         if is_new_issuer || self.own.as_ref().is_none_or(|own| own.member != certificate.member) {
@@ -133,15 +134,6 @@ impl Keyring {
             self.seals = SealKeys::default();
         }
         self.chain = chain;
-        self.is_strict |= is_strict;
-    }
-
-    /// Drops all certificates. It is called when a service that issues none has given this node a
-    /// different id, so that the ids in the old certificates no longer apply.
-    pub(super) fn decertify(&mut self) {
-        self.own = None;
-        self.members.clear();
-        self.removed.clear();
     }
 
     pub(super) fn own(&self) -> Option<&Arc<MemberCertificate>> {
@@ -168,8 +160,16 @@ impl Keyring {
         self.removed.contains(&member)
     }
 
-    pub(super) fn forget_member(&mut self, member: MemberId) {
+    /// Takes the service's answer about a member, which has no key if there is no certificate.
+    ///
+    /// The answer replaces a known certificate even if that has a later date, because restoring the
+    /// service from a backup sets its clock back.
+    pub(super) fn replace(&mut self, member: MemberId, certificate: Option<MemberCertificate>) {
         self.members.remove(&member);
+        let key = certificate.and_then(|it| self.accept(it)).map(|it| it.keys.signing);
+        if key != self.listed.get(member) {
+            self.listed.forget(member);
+        }
     }
 
     /// Verifies that the service has issued a certificate, and returns it if so. It becomes the
@@ -247,7 +247,7 @@ impl Keyring {
         self.rejected
     }
 
-    pub(super) fn handle_pong(&mut self, reading: Option<ServiceReading>) {
+    pub(super) fn handle_pong(&mut self, reading: ServiceReading) {
         self.clock.handle_pong(reading);
     }
 

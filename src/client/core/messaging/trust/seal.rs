@@ -74,8 +74,8 @@ pub(crate) struct OpenedEnvelope {
 }
 
 impl Keyring {
-    /// Encrypts a message for a member. Returns `None` if this node or that member has no usable
-    /// certificate.
+    /// Encrypts a message for a member. Returns `None` if this node has no certificate, or knows no
+    /// usable key of that member.
     pub(crate) fn seal(
         &mut self,
         to: MemberId,
@@ -84,7 +84,7 @@ impl Keyring {
         message: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        let recipient = self.certificate_of(to)?.keys.signing;
+        let recipient = self.key_of(to)?;
         let time = self.clock.latest(now);
         if self.seals.sending.get(&to).is_none_or(|known| known.recipient != recipient) {
             let key = self.encapsulate(to, recipient)?;

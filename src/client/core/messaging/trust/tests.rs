@@ -41,13 +41,9 @@ fn process(chain: &str, member: u64, issued_at: u64) -> Keyring {
     let issuer = IssuerKey(issuer.public_key().as_ref().try_into().unwrap());
     let counter = AtomicU64::new(member);
     let mut keyring =
-        Keyring::new(keys, false, Arc::new(move || counter.fetch_add(1, Ordering::Relaxed).into()));
+        Keyring::new(keys, Arc::new(move || counter.fetch_add(1, Ordering::Relaxed).into()));
     let (chain, requested_at) = (chain.into(), clock::now());
-    keyring.certify(
-        Certified { issuer, chain, certificate, requested_at, is_strict: false },
-        NOW,
-        NOW,
-    );
+    keyring.certify(Certified { issuer, chain, certificate, requested_at }, NOW, NOW);
     keyring
 }
 
@@ -121,15 +117,36 @@ fn a_false_service_cannot_seal_or_open_for_a_known_key() {
 fn a_signed_datagram_passes_once_and_only_in_its_chain_and_time() {
     let (mut sender, mut receiver) = pair();
     let datagrams = Vec::from_iter((0..600).map(|_| signed(&mut sender, TEXT)));
-    for mut other in [process("b", 2, 0), process("a", 2, 5000)] {
-        assert!(matches!(check(&mut other, &datagrams[0]), DatagramVerdict::Unverified));
-    }
+    assert!(matches!(check(&mut process("b", 2, 0), &datagrams[0]), DatagramVerdict::Unverified));
+    assert!(matches!(check(&mut process("a", 2, 5000), &datagrams[0]), DatagramVerdict::Stale(_)));
     for at in [2, 1].into_iter().chain(3..600) {
         assert!(matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Verified(_)));
     }
     for at in [0, 1, 599] {
         assert!(matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Repeated(_)));
     }
+}
+
+#[test]
+fn a_datagram_needs_no_certificate_that_has_come_another_way() {
+    let (mut receiver, sender) = (pair().0, process("a", 2, 0));
+    let datagram = sender.sign_datagram(1, TEXT, NOW).unwrap();
+    let verdict = receiver.check_datagram(MemberId::from_raw(2), &datagram, None, NOW);
+    assert!(matches!(verdict, DatagramVerdict::Verified(_)));
+}
+
+#[test]
+fn the_latest_news_of_a_member_decides_the_key_to_seal_for() {
+    let ((mut keyring, addressee), id) = (pair(), MemberId::from_raw(2));
+    let listed = NodeKeys::of_number(9).public.signing;
+    keyring.list(id, listed);
+    assert_eq!(keyring.key_of(id), Some(listed), "it has restarted with another key");
+    keyring.set_list(std::iter::empty());
+    assert_eq!(keyring.key_of(id), Some(listed), "it is absent, and may return");
+    keyring.accept((**addressee.own().unwrap()).clone());
+    assert_eq!(keyring.key_of(id), Some(addressee.own_key()));
+    keyring.replace(id, None);
+    assert_eq!(keyring.key_of(id), None, "the service says that it is gone");
 }
 
 #[test]
@@ -159,7 +176,7 @@ fn is_too_old(time: u64, start: u64) -> bool {
 #[test]
 fn a_sender_does_not_stay_ahead_of_a_service_that_has_lost_time() {
     let mut sender = process("a", 1, 0);
-    sender.handle_pong(Some(reading(7000, 7000)));
+    sender.handle_pong(reading(7000, 7000));
     sender.clock.handle_welcome(reading(100_000, 130_000));
     assert!(sender.clock.latest(at(131_000)) >= 130_000, "its time has gone back");
     let time = sender.sign_datagram(1, TEXT, at(200_000)).unwrap().time;
@@ -176,17 +193,10 @@ fn a_timestamp_is_fresh_for_a_newcomer_and_old_a_second_later_at_any_speed() {
             let time = sender.clock.latest(at(local));
             assert!((now - 1000..now + 10).contains(&time), "{speed}: {time} at {now}");
             if local % 20_000 == 7000 {
-                sender.handle_pong(Some(reading(now, local)));
+                sender.handle_pong(reading(now, local));
             }
         }
     }
-}
-
-#[test]
-fn a_sender_stays_level_with_a_service_that_does_not_give_its_time() {
-    let mut sender = process("a", 1, 0);
-    sender.handle_pong(None);
-    assert!(is_too_old(sender.clock.latest(at(3_600_000)), 3_602_000));
 }
 
 /// The service is down for an hour. Then more visitors come than the table of windows holds.
@@ -194,7 +204,7 @@ fn a_sender_stays_level_with_a_service_that_does_not_give_its_time() {
 fn forgetting_visitors_after_an_outage_distrusts_no_newcomer_and_admits_no_replay() {
     const HOUR: u64 = 3_600_000;
     let (mut resident, mut receiver) = pair();
-    receiver.handle_pong(Some(reading(7000, 7000)));
+    receiver.handle_pong(reading(7000, 7000));
     let certificate = Some((**resident.own().unwrap()).clone());
     let number = resident.next_datagram_number();
     let early = resident.sign_datagram(number, TEXT, at(HOUR)).unwrap();

@@ -9,12 +9,11 @@ use crate::{
         keys::MemberKey,
     },
     client::{
-        core::channel::{LinkChannels, LinkDatagram, LinkId},
+        core::channel::{LinkChannels, LinkId},
         node_event::NodeEvent,
     },
     wire::{
         certificate::MemberCertificate,
-        frames::parse_unreliable,
         mesh::MeshDatagram,
         multicast::MessageKind,
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
@@ -25,20 +24,14 @@ use crate::{
 /// halves are sent together.
 const HALVES_MAX: usize = 64;
 
-/// The most broadcasts that are remembered in order to recognise their copy from another path.
-const SINGLES_MAX: usize = 256;
-
 /// Identifies half of a message: the link, the sender, the message's id, and whether it is the
 /// first half.
 type HalfId = (LinkId, MemberId, u32, bool);
 
-/// The buffers for reassembling and deduplicating the unreliable messages that arrive.
+/// The buffer for reassembling the unreliable messages that arrive.
 #[derive(Debug, Default)]
 pub(super) struct DatagramInbox {
     halves: VecDeque<(HalfId, Vec<u8>)>,
-    /// The broadcasts of which only one copy has arrived: the sender, a checksum of the payload,
-    /// and whether that copy came by a shortcut.
-    singles: VecDeque<(MemberId, u32, bool)>,
 }
 
 impl DatagramInbox {
@@ -58,45 +51,18 @@ impl DatagramInbox {
         let (_, other) = self.halves.remove(at)?;
         Some(if is_first { [piece.bytes, &other] } else { [&other, piece.bytes] }.concat().into())
     }
-
-    /// Returns whether a broadcast has already arrived by the other path, chain or shortcut, and
-    /// remembers it if not. The payloads are compared, because the chain's copy loses its signature
-    /// and sequence number when it passes an older node.
-    fn is_second_copy(&mut self, from: MemberId, bytes: &[u8], is_early: bool) -> bool {
-        let [a, b, c, d, ..] = *blake3::hash(bytes).as_bytes();
-        let checksum = u32::from_be_bytes([a, b, c, d]);
-        if let Some(at) = self.singles.iter().position(|it| *it == (from, checksum, !is_early)) {
-            self.singles.remove(at);
-            return true;
-        }
-        if self.singles.len() >= SINGLES_MAX {
-            self.singles.pop_front();
-        }
-        self.singles.push_back((from, checksum, is_early));
-        false
-    }
 }
 
 impl<L: LinkChannels> UnreliableTurn<'_, L> {
-    /// Handles and forwards the datagrams that have arrived on a link. Returns the payloads that
-    /// have no routing header, which a neighbour has sent to this node alone.
-    pub(in super::super) fn receive(&mut self, id: LinkId) -> Vec<Vec<u8>> {
-        let mut bare = Vec::new();
-        while let Some(datagram) = self.links.poll_datagram(id) {
-            match datagram {
-                LinkDatagram::Bare(bytes) => bare.push(bytes),
-                LinkDatagram::Framed(frame) => {
-                    if let Some(datagram) = MeshDatagram::parse(&frame) {
-                        self.handle_mesh(id, datagram);
-                    } else if let Some(routed) = RoutedDatagram::parse(&frame) {
-                        self.handle_routed(id, routed);
-                    } else {
-                        bare.extend(parse_unreliable(&frame).map(<[u8]>::to_vec));
-                    }
-                }
+    /// Handles and forwards the datagrams that have arrived on a link.
+    pub(in super::super) fn receive(&mut self, id: LinkId) {
+        while let Some(frame) = self.links.poll_datagram(id) {
+            if let Some(datagram) = MeshDatagram::parse(&frame) {
+                self.handle_mesh(id, datagram);
+            } else if let Some(routed) = RoutedDatagram::parse(&frame) {
+                self.handle_routed(id, routed);
             }
         }
-        bare
     }
 
     /// Handles a broadcast of the link's own peer. The link has authenticated that peer, so the
@@ -117,7 +83,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                     SignedDatagram::parse(&message).filter(|it| it.log == sender.log)
                 {
                     self.accept_direct(id, &sender, signed.number, signed.bytes);
-                    self.route_signed(part, &sender, &signed, piece.hops_left);
+                    self.send_signed(part.into(), &sender, signed, piece.hops_left);
                 }
             }
             MeshDatagram::Onward(..) => {}
@@ -132,18 +98,10 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         bytes: &[u8],
     ) {
         let now = self.transport.now();
-        if self.transport.keyring.accept_direct_datagram(sender, number, now)
-            && self.is_first_early_copy(sender.member, bytes)
-        {
+        if self.transport.keyring.accept_direct_datagram(sender, number, now) {
             let part = self.transport.logs.side_of_link(id, sender.member);
-            self.deliver(sender.member, Some(sender.keys.signing), bytes, true, Some(part));
+            self.deliver(sender.member, sender.keys.signing, bytes, true, Some(part));
         }
-    }
-
-    /// Returns whether to deliver a verified broadcast that has bypassed the chain. The chain may
-    /// already have brought an unsigned copy, which counts unless strict mode has refused it.
-    fn is_first_early_copy(&mut self, from: MemberId, bytes: &[u8]) -> bool {
-        !self.state.inbox.is_second_copy(from, bytes, true) || self.transport.keyring.is_strict
     }
 
     fn handle_routed(&mut self, id: LinkId, datagram: RoutedDatagram<'_>) {
@@ -154,43 +112,35 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             return;
         }
         let part = self.transport.logs.side_of_link(id, from);
-        let is_on_chain = id == part.into();
-        let peer = self.transport.peers.get(id).and_then(|peer| peer.certificate.as_ref());
-        // A message that comes straight from its sender needs no signature to count as verified,
-        // because the link has authenticated the peer.
-        let key = peer.filter(|peer| peer.member == from).map(|peer| peer.keys.signing);
-        match kind {
-            MessageKind::Signed => return self.handle_signed(id, part, datagram),
-            // Apart from signed broadcasts, a member link may carry only the peer's own messages to
-            // this node.
-            _ if !is_on_chain && (key.is_none() || to != own || kind != MessageKind::Plain) => {
-                return;
-            }
-            MessageKind::Plain if to.is_none() => {
-                if !self.state.inbox.is_second_copy(from, bytes, false) {
-                    self.deliver(from, key, bytes, true, Some(part));
-                }
-            }
-            MessageKind::Plain if to == own => self.deliver(from, key, bytes, false, Some(part)),
-            MessageKind::Sealed if to == own => {
-                let keyring = &mut self.transport.keyring;
-                let envelope = self.state.inbox.join(id, datagram);
-                if let Some(opened) = envelope.and_then(|it| keyring.open_datagram(it.into(), now))
-                {
-                    let key = keyring
-                        .is_fresh_datagram(opened.header.time)
-                        .then_some(opened.sender.keys.signing);
-                    self.deliver(opened.sender.member, key, &opened.bytes, false, Some(part));
-                }
-            }
-            MessageKind::Plain | MessageKind::Sealed | MessageKind::Barrier => {}
+        if kind == MessageKind::Signed {
+            return self.handle_signed(id, part, datagram);
         }
-        if is_on_chain {
+        // Only a signed message can be a broadcast.
+        let Some(to) = to else { return };
+        if id == part.into() {
             self.state.learn(from, part, self.now);
-            if let Some(hops_left) = hops_left.checked_sub(1).filter(|_| to.is_none() || to != own)
-            {
-                self.route(part.opposite(), RoutedDatagram { hops_left, ..datagram });
+            if let Some(hops_left) = hops_left.checked_sub(1).filter(|_| Some(to) != own) {
+                let onward = RoutedDatagram { hops_left, ..datagram };
+                self.send_datagram(part.opposite().into(), onward);
             }
+        }
+        if Some(to) != own {
+            return;
+        }
+        if kind == MessageKind::Plain {
+            // A message that comes straight from its sender needs no seal, because the link has
+            // authenticated the peer.
+            let peer = self.transport.peers.get(id).and_then(|peer| peer.certificate.as_ref());
+            if let Some(key) = peer.filter(|it| it.member == from).map(|it| it.keys.signing) {
+                self.deliver(from, key, bytes, false, Some(part));
+            }
+        } else if id == part.into()
+            && let Some(envelope) = self.state.inbox.join(id, datagram)
+            && let Some(opened) = self.transport.keyring.open_datagram(envelope.into(), now)
+            && self.transport.keyring.is_fresh_datagram(opened.header.time)
+        {
+            let sender = opened.sender;
+            self.deliver(sender.member, sender.keys.signing, &opened.bytes, false, Some(part));
         }
     }
 
@@ -213,10 +163,13 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let signer =
             match self.transport.keyring.check_datagram(from, &signed, neighbour.as_ref(), now) {
                 DatagramVerdict::Verified(signer) => {
-                    if is_on_chain || self.is_first_early_copy(from, signed.bytes) {
-                        let key = Some(signer.keys.signing);
-                        self.deliver(signer.member, key, signed.bytes, true, Some(part));
-                    }
+                    self.deliver(
+                        signer.member,
+                        signer.keys.signing,
+                        signed.bytes,
+                        true,
+                        Some(part),
+                    );
                     if !is_on_chain || !self.transport.is_mesh_peer(signer.log) {
                         let mut served = signed.served.clone().unwrap_or_default();
                         served.extend(neighbour.map(|neighbour| neighbour.member));
@@ -226,32 +179,32 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
                     }
                     signer
                 }
-                DatagramVerdict::Repeated(signer) if is_on_chain => signer,
+                // A message that is too old for this node may be fresh for the nodes beyond it.
+                DatagramVerdict::Repeated(signer) | DatagramVerdict::Stale(signer)
+                    if is_on_chain =>
+                {
+                    signer
+                }
                 DatagramVerdict::Repeated(_) => {
                     return self.transport.note_duplicate(signed.log, id);
                 }
-                DatagramVerdict::Unverified if is_on_chain => {
-                    let kind = MessageKind::Plain;
-                    let bytes = signed.bytes;
-                    return self.handle_routed(id, RoutedDatagram { kind, bytes, ..datagram });
-                }
-                DatagramVerdict::Unverified | DatagramVerdict::Forged => return,
+                DatagramVerdict::Stale(_) | DatagramVerdict::Unverified => return,
             };
         if let Some(hops_left) = onward {
             self.state.learn(signer.member, part, self.now);
-            self.route_signed(part.opposite(), &signer, &signed, hops_left);
+            self.send_signed(part.opposite().into(), &signer, signed, hops_left);
         }
     }
 
     pub(super) fn deliver(
         &mut self,
         from: MemberId,
-        key: Option<MemberKey>,
+        key: MemberKey,
         bytes: &[u8],
         is_broadcast: bool,
         part: Option<Part>,
     ) {
-        let from = Some(from);
+        let (from, key) = (Some(from), Some(key));
         let bytes = bytes.to_vec();
         let is_reliable = false;
         self.arrived.push(NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, part });

@@ -16,7 +16,6 @@ use bytes::Bytes;
 
 use self::arrival::DatagramInbox;
 use super::{
-    logs::SideMode,
     timing::{ANSWER_WAIT, TRANSIT_TIME},
     transport::{BroadcastCopy, Keying, MessageTransport},
 };
@@ -94,15 +93,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     pub(super) fn send(&mut self, to: Option<MemberId>, bytes: &[u8]) {
         match (self.transport.logs.id(), to) {
             (Some(from), Some(to)) if to == from => {
-                let key = Some(self.transport.keyring.own_key());
-                self.deliver(from, key, bytes, false, None);
+                self.deliver(from, self.transport.keyring.own_key(), bytes, false, None);
             }
             (Some(_), Some(to)) => self.send_addressed(to.min(ADDRESSEE_MAX), bytes, self.now),
-            (Some(from), None) => self.send_broadcast(from, bytes),
-            (None, None) => {
-                Part::BOTH.into_iter().for_each(|it| self.links.send_unreliable(it.into(), bytes))
-            }
-            (None, Some(_)) => {}
+            (Some(_), None) => self.send_broadcast(bytes),
+            // A node that has not joined has no link.
+            (None, _) => {}
         }
     }
 
@@ -140,8 +136,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             Keying::Unknown(_) if self.state.held.len() < HELD_MAX => {
                 self.state.held.push_back((to, bytes.to_vec(), since));
             }
-            Keying::Plain if !self.transport.keyring.is_strict => return self.route_own(to, plain),
-            Keying::Plain | Keying::Gone | Keying::Unknown(_) => return,
+            Keying::Keyless | Keying::Gone | Keying::Unknown(_) => return,
         }
         self.links.want(to);
     }
@@ -151,17 +146,13 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
     fn route_own(&mut self, to: MemberId, datagram: RoutedDatagram<'_>) {
         let toward = self.transport.logs.side_of_neighbour(to).or(self.state.side_of(to, self.now));
         for part in Part::BOTH.into_iter().filter(|part| toward.is_none_or(|it| it == *part)) {
-            self.route(part, datagram);
+            self.send_datagram(part.into(), datagram);
         }
     }
 
-    fn send_broadcast(&mut self, from: MemberId, bytes: &[u8]) {
-        let plain =
-            RoutedDatagram { from, to: None, kind: MessageKind::Plain, hops_left: u16::MAX, bytes };
+    fn send_broadcast(&mut self, bytes: &[u8]) {
         let now = self.transport.now();
-        let Some(signer) = self.transport.keyring.own().cloned() else {
-            return Part::BOTH.into_iter().for_each(|part| self.route(part, plain));
-        };
+        let Some(signer) = self.transport.keyring.own().cloned() else { return };
         let number = self.transport.keyring.next_datagram_number();
         self.transport.note_broadcast();
         self.transport.uplink.offer(bytes.len(), now);
@@ -172,10 +163,8 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let runs = plan.runs();
         let direct = Bytes::from(MeshDatagram::Direct { number, bytes }.encode());
         for served in plan.served() {
-            // A peer that takes part in trees also delivers the copy that it is to pass on.
-            let has_copy = runs.iter().any(|run| run.start == Some(served.link))
-                && self.transport.peers.get(served.link).is_some_and(|peer| peer.has_trees);
-            if !has_copy {
+            // A peer also delivers the copy that it is to pass on.
+            if runs.iter().all(|run| run.start != Some(served.link)) {
                 self.send_encoded(served.link, direct.clone());
             }
         }
@@ -185,12 +174,12 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         let Some(signed) = self.transport.keyring.sign_datagram(number, bytes, now) else { return };
         for run in runs {
             let Some(link) = run.start else {
-                self.route_signed(run.part, &signer, &signed, run.hops);
+                self.send_signed(run.part.into(), &signer, signed.clone(), run.hops);
                 continue;
             };
             for bytes in &self.state.cut(&signed.encode()) {
-                let kind = MessageKind::Signed;
-                let piece = RoutedDatagram { kind, hops_left: run.hops, bytes, ..plain };
+                let (from, kind) = (signer.member, MessageKind::Signed);
+                let piece = RoutedDatagram { from, to: None, kind, hops_left: run.hops, bytes };
                 self.send_encoded(link, MeshDatagram::Onward(run.part, piece).encode().into());
                 self.count_written(link);
             }
@@ -198,32 +187,14 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         self.forward_signed(&signer, signed, plan.members(), Sides([true; 2]));
     }
 
-    /// Sends this node's broadcast along its tree. On a side with an older node, which depends on
-    /// that copy, it also takes the chain.
+    /// Sends this node's broadcast along its tree. On a side with a new link, whose nodes may not
+    /// be part of the tree yet, it also takes the chain.
     fn start_tree(&mut self, signer: &MemberCertificate, signed: SignedDatagram<'_>) {
         let by_chain = Sides(Part::BOTH.map(|part| self.transport.count_side(part).is_none()));
         for part in Part::BOTH.into_iter().filter(|part| by_chain[*part]) {
-            self.route_signed(part, signer, &signed, u16::MAX);
+            self.send_signed(part.into(), signer, signed.clone(), u16::MAX);
         }
         self.forward_signed(signer, signed, Vec::new(), by_chain);
-    }
-
-    /// Passes a signed broadcast along the chain. An older neighbour gets it without the signature.
-    fn route_signed(
-        &mut self,
-        part: Part,
-        signer: &MemberCertificate,
-        signed: &SignedDatagram<'_>,
-        hops_left: u16,
-    ) {
-        if self.transport.peers.get(part.into()).is_some_and(|peer| peer.link.has_direct_stream) {
-            self.send_signed(part.into(), signer, signed.clone(), hops_left);
-        } else {
-            let from = signer.member;
-            let kind = MessageKind::Plain;
-            let bytes = signed.bytes;
-            self.route(part, RoutedDatagram { from, to: None, kind, hops_left, bytes });
-        }
     }
 
     /// Passes a signed broadcast on along its sender's tree, except to the members in `served`, and
@@ -239,7 +210,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
         self.transport.announce(signer.log, signed.number);
         let copy = unreliable_copy(signed.bytes);
         for id in self.transport.choose_branches(signer.log, copy, &mut served, by_chain) {
-            let served = Some(self.transport.served_list(id, &served));
+            let served = Some(self.transport.served_list(&served));
             self.send_signed(id, signer, SignedDatagram { served, ..signed.clone() }, 0);
             self.count_written(id);
         }
@@ -266,19 +237,6 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             let from = signer.member;
             let kind = MessageKind::Signed;
             self.send_datagram(id, RoutedDatagram { from, to: None, kind, hops_left, bytes });
-        }
-    }
-
-    fn route(&mut self, part: Part, datagram: RoutedDatagram<'_>) {
-        let logs = &self.transport.logs;
-        let SideMode::Bridged(neighbour) = logs.mode(part) else {
-            return self.send_datagram(part.into(), datagram);
-        };
-        // A legacy client attributes every unreliable message to its neighbour, and forwards none.
-        // So it is sent only this node's own unsealed messages that are meant for it.
-        let is_own = Some(datagram.from) == logs.id() && datagram.kind == MessageKind::Plain;
-        if is_own && (datagram.to.is_none() || datagram.to == neighbour) {
-            self.links.send_unreliable(part.into(), datagram.bytes);
         }
     }
 

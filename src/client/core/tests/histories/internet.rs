@@ -14,7 +14,6 @@ use super::{
     super::{
         Answer,
         instance::{Instance, SERVICE},
-        original::Original,
         socket,
     },
     TestRng,
@@ -154,8 +153,6 @@ pub(crate) struct Internet {
     dials: BTreeMap<(usize, Stream), Millis>,
     channels: BTreeMap<(usize, u64), RelayTransport>,
     pub(crate) service: Instance,
-    /// If set, this legacy server answers all requests in place of `service`.
-    pub(crate) original: Option<Original>,
     /// What the service has sent at `service_at`, before the network has reached that time.
     unsent: Vec<Answer>,
     /// The time up to which the service has run. It lies ahead during an outage.
@@ -196,7 +193,6 @@ impl Internet {
             dials: BTreeMap::new(),
             channels: BTreeMap::new(),
             service,
-            original: None,
             unsent: Vec::new(),
             service_at: 0,
         }
@@ -497,7 +493,6 @@ impl Internet {
             self.write((life, stream, Way::Down), ended(stream, None), 0);
         }
         self.service.end();
-        self.original = self.original.take().map(|_| Original::default());
         self.unsent.clear();
         self.service_at = until;
     }
@@ -553,10 +548,7 @@ impl Internet {
         }
         log::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
         let ip = self.address(life, Part::Tail).ip();
-        let answers = match &mut self.original {
-            Some(original) => original.handle_request((life, connection), &request),
-            None => self.service.serve((life, connection), ip, &request),
-        };
+        let answers = self.service.serve((life, connection), ip, &request);
         self.answer(answers);
     }
 

@@ -5,6 +5,8 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+
 use super::{
     super::{close, seeded, settings, socket},
     TestRng,
@@ -22,8 +24,8 @@ use crate::{
     client::{
         Congestion, DeliveryError, NodeEvent,
         core::{
-            CloseMode, Core, Input, LossTally, NodeKey, ReaderSpace, action::Action,
-            keys::NodeKeys, messaging::SubmittedMessage,
+            CloseMode, Core, Input, LossTally, ReaderSpace, action::Action, keys::NodeKeys,
+            messaging::SubmittedMessage,
         },
         driver::budget::{BudgetClaim, BudgetLane, SendBudget},
     },
@@ -99,14 +101,12 @@ impl Program {
         let member = record.lives[life].member as u8;
         let ports = Part::BOTH.map(|part| socket(life, part).port());
         let mut settings = settings("emnet://a.test", ports, &format!("{member:022}"));
-        let is_strict = record.mode == Mode::Strict;
-        settings.key = NodeKey::new(std::array::from_fn(|_| chance.next() as u8));
-        settings.delivery.is_strict = is_strict;
+        let key: [u8; 32] = std::array::from_fn(|_| chance.next() as u8);
         // BBR draws random numbers of its own.
         settings.transport.congestion = Congestion::Cubic;
         let join = &mut settings.join;
         join.grace = grace;
-        join.credentials.key = settings.key.public.clone();
+        join.credentials.key = BASE64_URL_SAFE_NO_PAD.encode(key);
         (join.keys, join.seq) = (NodeKeys::new([member; 32], chance.next()), record.now);
         (join.has_direct_links, join.watches_members) =
             (record.mode != Mode::ChainOnly, chance.percent(50));
@@ -148,7 +148,7 @@ impl Program {
         let stall_at = self.full_since.map(|since| since + READER_TIMEOUT);
         let room = stall_at.map_or(ReaderSpace::UNLIMITED, |at| {
             let is_stalled = at <= now;
-            ReaderSpace { events: 0, bytes: 0, is_behind: !is_stalled, is_stalled }
+            ReaderSpace { events: 0, bytes: 0, is_stalled }
         });
         let mut actions = self.core.drive(room, self.clock.instant(now)).actions;
         self.core.check_invariants();
@@ -230,9 +230,7 @@ impl Program {
             self.handle(close(mode), record.now);
             return true;
         }
-        let mut losses = std::mem::take(&mut self.losses);
-        let [tail, head] = self.core.take_undelivered();
-        losses.lost += tail.max(head);
+        let losses = std::mem::take(&mut self.losses);
         let outcome = match DeliveryError::check(&losses, &call.departed) {
             Ok(()) => Outcome::Flushed,
             Err(DeliveryError::Lost { .. }) => Outcome::Lost,
@@ -241,7 +239,7 @@ impl Program {
             Err(DeliveryError::NotReceived { is_expected, .. }) => {
                 Outcome::NotReceived { is_expected }
             }
-            Err(error) => panic!("all nodes are current, and yet {error}"),
+            Err(error) => panic!("no history shuts a runtime down, and yet {error}"),
         };
         record.lives[self.life].end_call(outcome, record.now);
         self.call = None;

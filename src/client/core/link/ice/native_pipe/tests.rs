@@ -31,7 +31,8 @@ fn shared_home() -> AddressScope {
 /// Returns a node's description for a page that lists these addresses, and where it sends to.
 fn answer(scope: &AddressScope, listed: &[&str]) -> (LinkDescription, Vec<String>) {
     let key = "A".repeat(43);
-    let text = format!(r#"{{"identity":"{key}","ufrag":"u","pwd":"p","public":"192.0.2.9:9"}}"#);
+    let rest = r#""ufrag":"u","pwd":"p","public":"192.0.2.9:9","uptime":0"#;
+    let text = format!(r#"{{"identity":"{key}",{rest}}}"#);
     let bare = LinkDescription::parse(&text).unwrap();
     let candidates = listed.iter().map(|ip| at(ip).to_string()).collect();
     let rtc = Some(PipeEnd { candidates, ..crate::wire::pipe::longest() });

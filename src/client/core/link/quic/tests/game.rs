@@ -30,7 +30,7 @@ impl Game {
     }
 
     fn broadcast(&mut self, player: usize, size: usize) {
-        let bytes = &message(self.millis).bytes[..size];
+        let bytes = &message(self.millis)[..size];
         self.send(player, CLIENT, bytes);
         self.send(player.wrapping_sub(1), SERVER, bytes);
         self.expected += self.links.len();

@@ -43,14 +43,12 @@ impl Player {
         let mut outcome = Outcome::default();
         let mut accepted = 0;
         for _ in 0..seconds * 1000 / FRAME_MILLIS {
-            let stamped = message(self.millis).bytes;
+            let stamped = message(self.millis);
             for link in &mut self.links {
                 link.ends[CLIENT].send_unreliable(&stamped[..150], link.now);
                 outcome.sent += 1;
                 for size in sizes {
-                    let message =
-                        ReliableMessage { broadcast: None, bytes: stamped[..*size].into() };
-                    accepted += usize::from(link.ends[CLIENT].send_message(&message));
+                    accepted += usize::from(link.ends[CLIENT].send_message(&stamped[..*size]));
                 }
             }
             (0..FRAME_MILLIS).for_each(|_| self.tick(&mut outcome));
@@ -76,8 +74,8 @@ impl Player {
             while let Some(bytes) = link.ends[SERVER].poll_unreliable() {
                 outcome.unreliable.push(age(&bytes));
             }
-            while let Some(message) = link.ends[SERVER].take_message() {
-                outcome.reliable.push(age(&message.bytes));
+            while let Some(message) = link.ends[SERVER].take_payload() {
+                outcome.reliable.push(age(&message));
             }
         }
     }

@@ -152,7 +152,7 @@ impl Traffic {
         for _ in 0..millis {
             self.credit += self.unreliable_per_second;
             while self.credit >= 1000 {
-                pair.ends[CLIENT].send_unreliable(&message(self.millis as u32).bytes, pair.now);
+                pair.ends[CLIENT].send_unreliable(&message(self.millis as u32), pair.now);
                 self.credit -= 1000;
                 self.offered += 1;
             }
@@ -167,7 +167,7 @@ impl Traffic {
                 let sent = u32::from_be_bytes(*bytes.first_chunk().unwrap());
                 self.delays.push(self.millis - u64::from(sent));
             }
-            while let Some(received) = server.take_message() {
+            while let Some(received) = server.take_payload() {
                 assert!(received == message(self.transferred));
                 self.transferred += 1;
                 server.send_ack(self.transferred);
@@ -191,8 +191,8 @@ impl Traffic {
 }
 
 /// Returns a full-size message that starts with `number`.
-pub(super) fn message(number: u32) -> ReliableMessage {
+pub(super) fn message(number: u32) -> Vec<u8> {
     let mut bytes = [0x55; 1200];
     bytes[..4].copy_from_slice(&number.to_be_bytes());
-    ReliableMessage { broadcast: None, bytes: bytes.into() }
+    bytes.into()
 }

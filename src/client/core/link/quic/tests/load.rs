@@ -135,7 +135,7 @@ fn transfers_in_both_directions_share_a_line() {
     for _ in 0..300 {
         while pair.ends[SERVER].send_message(&message(0)) {}
         traffic.run(&mut pair, 10);
-        returned += std::iter::from_fn(|| pair.ends[CLIENT].take_message()).count();
+        returned += std::iter::from_fn(|| pair.ends[CLIENT].take_payload()).count();
     }
     assert!(traffic.transferred > 900 && returned > 900, "{}, {returned}", traffic.transferred);
 }

@@ -10,16 +10,27 @@ use super::*;
 use crate::{
     base::clock,
     fuzz::{Target, TestRng},
-    wire::link::BroadcastId,
 };
 
-/// BBR draws random numbers of its own, so most tests use CUBIC.
 impl QuicTransport {
+    /// Sends a datagram whose kind no clock reading has.
+    fn send_unreliable(&mut self, bytes: &[u8], now: Instant) {
+        self.send_datagram([b"u", bytes].concat().into(), now);
+    }
+
     fn poll_unreliable(&mut self) -> Option<Vec<u8>> {
-        crate::wire::frames::parse_unreliable(&self.poll_datagram()?).map(<[u8]>::to_vec)
+        Some(self.poll_datagram()?[1..].to_vec())
+    }
+
+    fn take_payload(&mut self) -> Option<Vec<u8>> {
+        match self.take_message()? {
+            NeighbourMessage::Payload(bytes) => Some(bytes),
+            NeighbourMessage::Unsigned => panic!("no node sends unsigned broadcasts"),
+        }
     }
 }
 
+/// BBR draws random numbers of its own, so most tests use CUBIC.
 const CUBIC: TransportOptions =
     TransportOptions { congestion: Congestion::Cubic, unreliable_rate: 0 };
 
@@ -54,7 +65,7 @@ fn assert_works(pair: &mut TransportPair) {
     }
     pair.run_until(|pair| pair.ends.iter_mut().all(|end| end.peek_message().is_some()));
     for end in &mut pair.ends {
-        assert_eq!((end.take_message(), end.end()), (Some(message(1)), None));
+        assert_eq!((end.take_payload(), end.end()), (Some(message(1)), None));
     }
 }
 
@@ -105,22 +116,21 @@ fn full_size_messages_arrive_and_no_packet_shows_them() {
     let mut pair = unconnected(1);
     pair.capture = Some(Default::default());
     pair.establish();
-    let broadcast = Some(BroadcastId { origin: 5, count: 6 });
-    let sent = ReliableMessage { broadcast, ..message(0) };
+    let sent = message(0);
     for end in &mut pair.ends {
         assert!(end.send_message(&sent));
-        end.send_unreliable(&sent.bytes, pair.now);
+        end.send_unreliable(&sent, pair.now);
         end.send_unreliable(b"", pair.now);
     }
     pair.run(100);
     for end in &mut pair.ends {
-        assert_eq!(end.take_message().as_ref(), Some(&sent));
-        assert_eq!(end.poll_unreliable(), Some(sent.bytes.to_vec()));
+        assert_eq!(end.take_payload().as_ref(), Some(&sent));
+        assert_eq!(end.poll_unreliable(), Some(sent.clone()));
         assert_eq!(end.poll_unreliable(), Some(Vec::new()));
     }
     let wire = pair.capture.unwrap().concat().concat();
     assert!(wire.len() > 4 * 1200);
-    for secret in [&sent.bytes[4..12], &key(1).public(), &key(2).public()] {
+    for secret in [&sent[4..12], &key(1).public(), &key(2).public()] {
         assert!(!wire.windows(secret.len()).any(|window| window == secret));
     }
 }
@@ -237,7 +247,7 @@ fn a_close_carries_an_acknowledgement_and_leaves_messages_readable() {
         assert!(!pair.ends[closer].send_message(&message(5)));
         pair.run(5000);
         assert_eq!(pair.ends[other].end(), Some(&TransportEnd::Closed { ack: Some(ack) }));
-        assert_eq!(pair.ends[other].take_message(), Some(message(4)));
+        assert_eq!(pair.ends[other].take_payload(), Some(message(4)));
         assert_eq!(pair.ends[closer].end(), None);
         assert!(pair.ends.iter().all(|end| end.poll_timeout().is_none()));
     }
@@ -259,10 +269,10 @@ fn a_close_does_not_wait_for_the_pacer() {
 #[test]
 fn a_malformed_stream_fails_both_ends() {
     let mut pair = TransportPair::established(CLEAN, CUBIC);
-    let oversized = ReliableMessage { broadcast: None, bytes: [0; 1201].into() };
+    let oversized = [0; 1201];
     assert!(pair.ends[CLIENT].send_message(&oversized));
     pair.run(50);
-    assert_eq!(pair.ends[SERVER].take_message(), None);
+    assert_eq!(pair.ends[SERVER].take_payload(), None);
     pair.run(50);
     assert_eq!(pair.ends[SERVER].end(), Some(&failed("the neighbour sent a malformed message")));
     assert!(matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_))));

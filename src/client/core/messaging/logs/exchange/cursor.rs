@@ -73,7 +73,7 @@ impl NeighbourCursor {
             return Some(ControlFrame::Verdict(id, verdict));
         }
         let acked = log.delivered.min(log.acked_by(part.opposite(), view));
-        let progress = LogProgress { acked, loss: log.loss.clone(), ..LogProgress::default() };
+        let progress = LogProgress { acked, lost: log.lost.clone(), ..LogProgress::default() };
         let is_owed = std::mem::take(&mut self.is_report_owed);
         if progress == self.reported && !is_owed {
             return None;

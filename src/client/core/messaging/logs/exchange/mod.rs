@@ -20,7 +20,6 @@ mod lazy;
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
-    sync::Arc,
     time::Duration,
 };
 
@@ -32,22 +31,14 @@ use self::{
 use super::{
     LocalTime,
     rotation::Rotation,
-    store::{BridgeOutcome, LogChange, MessageStore, ProvenEntry, SenderLog, StoredEntry},
+    store::{LogChange, MessageStore, ProvenEntry, SenderLog, StoredEntry},
     timing::{ABSENCE_MAX, ACK_INTERVAL, REFRESH_INTERVAL, REPAIR_TIME, TRANSIT_TIME},
     view::{NodeView, PlantedFault, SideMode},
 };
 use crate::{
-    base::{
-        ids::Part,
-        limits::{LINK_DELIVERY_TIMEOUT, LINK_MESSAGE_BYTES_MAX},
-    },
+    base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
     client::core::bound::TableBound,
-    wire::{
-        link::BroadcastId,
-        multicast::{
-            ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageKind, MessageLogId,
-        },
-    },
+    wire::multicast::{ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageLogId},
 };
 
 /// The most logs in a summary. The neighbour sends any log that is left out from its start, and
@@ -60,9 +51,6 @@ const ACK_INTERVALS_MAX: usize = 4;
 
 /// The largest age that is put into a frame, in milliseconds. At 35 years it means "any entry".
 const AGE_MAX: u64 = 1 << 40;
-
-/// A message for a legacy neighbour: its id if it is a broadcast, and its payload.
-pub(crate) type BridgedMessage = (Option<BroadcastId>, Arc<[u8]>);
 
 /// The state of the exchange on the node's head or tail side.
 #[derive(Debug)]
@@ -79,7 +67,7 @@ pub(super) struct NeighbourExchange {
     /// Whether the neighbour's whole summary has arrived, which says where to continue each log.
     is_synced: bool,
     /// The earliest time at which the neighbour can have started; it needs no older entries.
-    /// `None` until its uptime arrives. Older releases send no uptime, and are sent all entries.
+    /// `None` until its uptime arrives.
     wants_since: Option<LocalTime>,
     /// Since when a node on this side may have missed whole logs, because it was absent.
     absent_since: Option<LocalTime>,
@@ -317,16 +305,14 @@ impl NeighbourExchange {
         view: &NodeView,
     ) {
         match frame {
-            ControlFrame::Progress(id, LogProgress { have, acked, loss }) => {
+            ControlFrame::Progress(id, LogProgress { have, acked, lost }) => {
                 let cursor = self.cursors.entry(id).or_default();
                 if cursor.sent < have && self.is_synced {
                     cursor.served_until = view.now + LINK_DELIVERY_TIMEOUT;
                 }
                 cursor.sent = cursor.sent.max(have);
-                // A node sends its doubt before any acknowledgement that the doubt concerns. The
-                // oldest releases know no doubts, and send no uptime either.
-                let is_confirmed = !cursor.has_doubt && self.wants_since.is_some();
-                store.handle_progress(id, self.part, acked, loss, is_confirmed, view);
+                // A node sends its doubt before any acknowledgement that the doubt concerns.
+                store.handle_progress(id, self.part, acked, lost, !cursor.has_doubt, view);
             }
             ControlFrame::Receipt(id, position) => {
                 store.handle_receipt(id, position, self.part, view)
@@ -661,7 +647,7 @@ impl NeighbourExchange {
         store: &MessageStore,
         view: &NodeView,
     ) -> Option<&'a StoredEntry> {
-        if self.mode.has_neighbour() {
+        if self.mode.is_linked() {
             return None;
         }
         let room = view.limits.window_initial.checked_sub(store.unstable_bytes())?;
@@ -732,11 +718,10 @@ impl NeighbourExchange {
         if is_known && entry.cause != HoleCause::Omitted {
             return Some(entry);
         }
-        // Only a neighbour that has sent its uptime understands fetches. Wait if such a neighbour
-        // may still appear on this side; otherwise the entry cannot be found.
+        // A fetch waits for the neighbour's uptime. If no neighbour is expected on this side, the
+        // entry cannot be found.
         if self.wants_since.is_none() {
-            let may_fetch =
-                self.mode == SideMode::Waiting || (self.mode.is_linked() && !self.is_synced);
+            let may_fetch = matches!(self.mode, SideMode::Waiting | SideMode::Linked(_));
             return (!may_fetch).then_some(StoredEntry { cause: HoleCause::NotFound, ..entry });
         }
         if !self.fetches.is_in_progress(id) {
@@ -753,45 +738,13 @@ impl NeighbourExchange {
         None
     }
 
-    /// Acknowledges entries on behalf of a side that is broken or has a legacy neighbour, and
-    /// returns the next message that the legacy neighbour can be sent hop by hop.
-    pub(super) fn poll_bridged(
-        &mut self,
-        store: &mut MessageStore,
-        view: &NodeView,
-    ) -> Option<BridgedMessage> {
-        while let Some((id, log)) = self.next_unsent_log(store, view) {
-            let entry = log.entry_at(self.sent(id))?;
+    /// Acknowledges all entries on behalf of this side, which is broken.
+    pub(super) fn pass_over(&mut self, store: &mut MessageStore, view: &NodeView) {
+        while let Some((id, log)) = self.next_unsent_log(store, view)
+            && let Some(entry) = log.entry_at(self.sent(id))
+        {
             self.cursor(id).sent = entry.span.end;
-            let outcome = self.bridge_outcome(&entry);
-            store.acknowledge_for(self.part, id, &entry, outcome, view);
-            let broadcast = BroadcastId { origin: id.0, count: entry.messages().end };
-            if outcome == BridgeOutcome::HandedOver
-                && let Some(chunk) = entry.chunk.filter(|chunk| !chunk.is_received)
-            {
-                return Some((chunk.to.is_none().then_some(broadcast), chunk.bytes));
-            }
-        }
-        None
-    }
-
-    fn bridge_outcome(&self, entry: &StoredEntry) -> BridgeOutcome {
-        let is_plain = entry.chunk.as_ref().is_none_or(|it| it.kind == MessageKind::Plain);
-        // A message addressed to any member but the neighbour needs no loss report from here. If
-        // it does not arrive, its sender notices that the receipt is missing.
-        let is_meant = entry.recipient().is_none_or(|to| Some(to) == self.mode.neighbour());
-        if !is_plain || !is_meant {
-            BridgeOutcome::NotNeeded
-        } else if !self.mode.has_neighbour() {
-            // Even an entry that predates this node is in doubt, because the members beyond the
-            // broken side may have been running for longer, and be owed it.
-            BridgeOutcome::InDoubt
-        } else if !entry.is_owed {
-            BridgeOutcome::NotNeeded
-        } else if entry.chunk.as_ref().is_some_and(|it| it.length <= LINK_MESSAGE_BYTES_MAX) {
-            BridgeOutcome::HandedOver
-        } else {
-            BridgeOutcome::Missed
+            store.acknowledge_for(self.part, id, &entry, view);
         }
     }
 

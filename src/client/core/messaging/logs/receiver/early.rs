@@ -81,13 +81,6 @@ impl EarlyEntries {
         Some((entry, served))
     }
 
-    pub(super) fn discard_before(&mut self, id: MessageLogId, end: LogOffset) {
-        let range = (id, LogOffset::default())..(id, end);
-        for (_, EarlyEntry { entry, .. }) in self.waiting.extract_if(range, |_, _| true) {
-            self.bytes -= entry.cost();
-        }
-    }
-
     /// Drops the entries that the chain has brought by now or that have expired, and appends to
     /// their logs the entries for which the chain is overdue.
     pub(super) fn sweep(&mut self, store: &mut MessageStore, view: &NodeView) {

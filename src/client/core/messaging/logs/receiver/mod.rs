@@ -74,8 +74,6 @@ pub(crate) struct LogMessage {
     pub(crate) part: Option<Part>,
     /// The signature of the first chunk, or `None` if any chunk of the message was unsigned.
     pub(crate) proof: Option<Arc<BatchProof>>,
-    /// Whether a shortcut brought the message before the chain did.
-    pub(crate) is_early: bool,
     /// `false` for an envelope that predates this process. The application does not get such a
     /// message; it is opened only to release a barrier that waits for its number.
     pub(crate) is_owed: bool,
@@ -286,18 +284,6 @@ impl LogReceiver {
         self.early.sweep(store, view);
     }
 
-    /// Notes that the `count`th message of a log has arrived hop by hop, through a legacy node, and
-    /// drops the early entries up to it. Returns whether a shortcut has already delivered it.
-    pub(super) fn handle_hop_by_hop(
-        &mut self,
-        id: MessageLogId,
-        count: u64,
-        store: &MessageStore,
-    ) -> bool {
-        self.early.discard_before(id, LogOffset::of_message(count));
-        store.get(id).is_some() && count <= self.positions_in(id).delivered_early.message()
-    }
-
     /// Returns whether this node has recently delivered an addressed message from a shortcut and
     /// has not issued its receipt yet. The receipt is issued only when the entry enters the log, so
     /// a node that left now would make the sender report a delivered message as not received.
@@ -399,7 +385,7 @@ impl LogReceiver {
         let message =
             if is_wanted { self.reassemble(id, entry, reader, store, view) } else { None };
         store.refresh(id, view);
-        message.map(|message| (count, LogMessage { is_early, ..message }))
+        message.map(|message| (count, message))
     }
 
     /// Marks the chain's copies of entries as delivered if a shortcut has delivered them already.
@@ -479,7 +465,6 @@ impl LogReceiver {
             is_broadcast: chunk.to.is_none(),
             part: log.arrived_on.or_else(|| from.map(|from| view.likely_side_of(from))),
             proof: partial.proof,
-            is_early: false,
             is_owed: entry.is_owed,
             may_be_older: entry.date.minus_drift(view.now) < LocalTime::START,
         })

@@ -357,7 +357,7 @@ impl LogSender {
         if self.progress_at + ABSENCE_MAX <= now {
             self.give_up(store, view);
         }
-        self.outcomes.expire_questions(audience.has_presence(), now);
+        self.outcomes.expire_questions(now);
     }
 
     pub(super) fn deadlines(
@@ -391,7 +391,7 @@ impl LogSender {
             Some(_) => self.flush_alone(count, store, audience, view),
             None => 0,
         };
-        self.outcomes.expire_questions(audience.has_presence(), view.now);
+        self.outcomes.expire_questions(view.now);
         store.own().stable.message() + staying >= count
             && !self.is_member_catching_up(count, store, view)
     }
@@ -410,7 +410,7 @@ impl LogSender {
             // A neighbour that is only expected is worth waiting for if no other node has the
             // messages, or if it may confirm messages that are in doubt.
             SideMode::Waiting => self.shared_until.message() < count || self.outcomes.has_doubt(),
-            SideMode::Bridged(_) | SideMode::End | SideMode::Broken => false,
+            SideMode::End | SideMode::Broken => false,
         };
         log.has_chunks()
             && view.now < self.progress_at + ABSENCE_MAX
@@ -470,7 +470,7 @@ impl LogSender {
             }
         }
         self.give_up(store, view);
-        self.outcomes.expire_questions(audience.has_presence(), LocalTime::MAX);
+        self.outcomes.expire_questions(LocalTime::MAX);
         self.outcomes.try_settle(u64::MAX);
     }
 

@@ -38,8 +38,6 @@ pub(crate) struct LossTally {
     pub(crate) not_confirmed: u64,
     /// Messages that were dropped because the chain had no other member.
     pub(crate) alone: u64,
-    /// Whether any message was handed to a legacy node, which cannot confirm delivery end to end.
-    pub(crate) is_unconfirmed: bool,
     /// How many of `not_received` were sent so close to their recipient's departure that the sender
     /// could not have known of it.
     pub(crate) just_left: u64,
@@ -55,7 +53,6 @@ impl LossTally {
         self.not_confirmed = self.not_confirmed.saturating_add(other.not_confirmed);
         self.alone += other.alone;
         self.just_left += other.just_left;
-        self.is_unconfirmed |= other.is_unconfirmed;
         other.addressees.into_iter().for_each(|(to, count)| self.add_recipient(to, count));
     }
 
@@ -134,7 +131,6 @@ pub(crate) struct Outcomes {
     /// The loss report has been processed up to this message number. The store repeats the whole
     /// report on every change, and no message must be counted twice.
     counted_lost: u64,
-    counted_unconfirmed: u64,
 }
 
 impl Outcomes {
@@ -210,8 +206,8 @@ impl Outcomes {
     /// Processes the part of the loss report for this node's log that has not been seen before.
     /// Definite losses go into the tally, and messages in doubt are remembered.
     pub(super) fn count_losses(&mut self, log: &LossSnapshot) {
-        let end = log.loss.lost.end.min(log.end + 1);
-        let start = log.loss.lost.start.max(self.counted_lost).min(end);
+        let end = log.lost.end.min(log.end + 1);
+        let start = log.lost.start.max(self.counted_lost).min(end);
         let doubt = log.doubt.clamp(start, end);
         // Doubts about messages that were already stable are ignored. A member that returns from an
         // absence may raise them, although all members that were present have acknowledged.
@@ -229,12 +225,6 @@ impl Outcomes {
             add_run(&mut self.missed, run);
         }
         self.counted_lost = self.counted_lost.max(end);
-        self.tally.is_unconfirmed |= log.loss.unconfirmed > self.counted_unconfirmed;
-        let handed_over = self.counted_unconfirmed.min(log.loss.unconfirmed)..log.loss.unconfirmed;
-        for (_, (to, _)) in self.addressed.range(handed_over) {
-            self.by_recipient.of(*to).is_unconfirmed = true;
-        }
-        self.counted_unconfirmed = log.loss.unconfirmed;
     }
 
     pub(super) fn has_doubt(&self) -> bool {
@@ -321,16 +311,11 @@ impl Outcomes {
         self.questions.front().map(|_| self.waiting_since + ANSWER_WAIT)
     }
 
-    /// Stops waiting for answers about recipients that are overdue. If the service does not support
-    /// presence queries, a recipient that a message did not find in the chain is taken to have
-    /// left.
-    pub(super) fn expire_questions(&mut self, has_answers: bool, now: LocalTime) {
-        if !has_answers || self.deadline().is_some_and(|at| at <= now) {
+    /// Stops waiting for answers about recipients that are overdue. They may then still return.
+    pub(super) fn expire_questions(&mut self, now: LocalTime) {
+        if self.deadline().is_some_and(|at| at <= now) {
             while let Some(to) = self.unmet_recipient() {
-                // A message in doubt may not have crossed the whole chain, so its missing receipt
-                // does not show that the recipient has left.
-                let is_gone = !has_answers && !self.has_doubt();
-                self.handle_recipient(to, is_gone.then_some(LocalTime::MIN), now);
+                self.handle_recipient(to, None, now);
             }
         }
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::LocalTime;
 use crate::{
     base::ids::{MemberId, Part},
-    wire::multicast::{LogOffset, LossReport, MessageLogId},
+    wire::multicast::{LogOffset, MessageLogId},
 };
 
 /// A change to a log that concerns the receiver or the exchanges with the neighbours.
@@ -62,7 +62,7 @@ pub(crate) struct UnmetMessage {
 /// fields of the same names, with positions converted to message numbers.
 #[derive(Debug)]
 pub(crate) struct LossSnapshot {
-    pub(crate) loss: LossReport,
+    pub(crate) lost: Range<u64>,
     pub(crate) doubt: u64,
     pub(crate) missed: Range<u64>,
     /// Both sides have confirmed that the doubted messages below this number were processed.

@@ -22,9 +22,7 @@ use super::super::{
 };
 use crate::{
     base::ids::{MemberId, Part, Sides},
-    wire::multicast::{
-        EntryFrame, HoleCause, LogOffset, LossReport, MessageChunk, MessageLogId, add_run,
-    },
+    wire::multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageLogId, add_run},
 };
 
 /// The memory that an entry is assumed to take in addition to its payload.
@@ -126,10 +124,9 @@ pub(in super::super) struct SenderLog {
     pub(super) signed_at: Option<u64>,
     /// The positions of the addressed chunks that are known to have reached their recipients.
     pub(crate) receipts: BTreeSet<LogOffset>,
-    /// The report that travels back to the log's sender. Its range `lost` covers both missed
-    /// messages and messages in doubt, because older releases cannot tell the two apart.
-    pub(crate) loss: LossReport,
-    /// Messages in `loss.lost` below this number are only in doubt: a node has stopped waiting for
+    /// The latest run of messages that were missed or are in doubt. It travels back to the sender.
+    pub(crate) lost: Range<u64>,
+    /// Messages in `lost` below this number are only in doubt: a node has stopped waiting for
     /// their acknowledgement, but they may still arrive.
     pub(crate) doubt: u64,
     /// The latest run of messages that some recipient has definitely missed.
@@ -175,7 +172,7 @@ impl SenderLog {
     /// out. The exception is a log with a recent loss: its sender may be absent and return as the
     /// neighbour of a newcomer, and can then learn of the loss only from that newcomer.
     pub(crate) fn is_alive(&self, now: LocalTime) -> bool {
-        let has_loss = !self.loss.lost.is_empty() && self.end > LogOffset::default();
+        let has_loss = !self.lost.is_empty() && self.end > LogOffset::default();
         !self.entries.is_empty() || (has_loss && now < self.active_at + HISTORY_TIME)
     }
 
@@ -287,12 +284,12 @@ impl SenderLog {
 
     pub(super) fn add_doubt(&mut self, messages: Range<u64>) {
         self.doubt = self.doubt.max(messages.end);
-        add_run(&mut self.loss.lost, messages);
+        add_run(&mut self.lost, messages);
     }
 
     pub(super) fn add_missed(&mut self, messages: Range<u64>) {
         add_run(&mut self.missed, messages.clone());
-        add_run(&mut self.loss.lost, messages);
+        add_run(&mut self.lost, messages);
     }
 
     /// Removes and returns the oldest entry, which must be stable.

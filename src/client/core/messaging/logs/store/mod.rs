@@ -49,7 +49,7 @@ use crate::{
     wire::{
         certificate::MemberCertificate,
         multicast::{
-            DoubtVerdict, HoleCause, LogOffset, LossReport, MessageChunk, MessageLogId, add_run,
+            DoubtVerdict, HoleCause, LogOffset, MessageChunk, MessageKind, MessageLogId, add_run,
         },
     },
 };
@@ -171,7 +171,7 @@ impl MessageStore {
             Part::BOTH.into_iter().any(|part| match view.modes[part] {
                 SideMode::Linked(_) => log.acked[part] < log.stable,
                 SideMode::Waiting => true,
-                SideMode::Bridged(_) | SideMode::End | SideMode::Broken => false,
+                SideMode::End | SideMode::Broken => false,
             })
         })
     }
@@ -359,7 +359,7 @@ impl MessageStore {
         id: MessageLogId,
         part: Part,
         acked: LogOffset,
-        loss: LossReport,
+        lost: Range<u64>,
         is_confirmed: bool,
         view: &NodeView,
     ) {
@@ -374,10 +374,9 @@ impl MessageStore {
         (log.acked[part], log.acked_after[part]) = (acked, side_changes);
         if is_confirmed {
             log.confirmed[part] = acked.message();
-            add_run(&mut log.missed, loss.lost.clone());
+            add_run(&mut log.missed, lost.clone());
         }
-        add_run(&mut log.loss.lost, loss.lost);
-        log.loss.unconfirmed = log.loss.unconfirmed.max(loss.unconfirmed);
+        add_run(&mut log.lost, lost);
         self.refresh(id, view);
     }
 
@@ -433,29 +432,21 @@ impl MessageStore {
         self.refresh(id, view);
     }
 
-    /// Acknowledges an entry on behalf of a side that cannot do so itself, because it is broken or
-    /// has a legacy neighbour. `outcome` decides what is reported to the entry's sender.
+    /// Acknowledges an entry on behalf of a broken side, whose members may still get it from the
+    /// history after a repair.
     pub(super) fn acknowledge_for(
         &mut self,
         part: Part,
         id: MessageLogId,
         entry: &StoredEntry,
-        outcome: BridgeOutcome,
         view: &NodeView,
     ) {
         let log = self.open_mut(id, view);
         log.acked[part] = entry.span.end;
-        match outcome {
-            BridgeOutcome::NotNeeded => {}
-            BridgeOutcome::Missed => log.add_missed(entry.messages()),
-            BridgeOutcome::InDoubt => log.add_doubt(entry.messages()),
-            BridgeOutcome::HandedOver => {
-                log.loss.unconfirmed = log.loss.unconfirmed.max(entry.messages().end);
-                if id == self.own {
-                    self.feedback.push_back(SenderFeedback::Acked(entry.span.end));
-                }
-                return self.handle_receipt(id, entry.span.start, part, view);
-            }
+        // An addressed message needs no doubt, because its sender notices a missing receipt. A
+        // broadcast does even if it predates this node: the members beyond may be older.
+        if entry.chunk.as_ref().is_none_or(|it| it.to.is_none() && it.kind == MessageKind::Plain) {
+            log.add_doubt(entry.messages());
         }
         self.refresh(id, view);
     }
@@ -484,7 +475,7 @@ impl MessageStore {
         // addressed message both as unmet and as lost.
         if id == self.own {
             self.feedback.push_back(SenderFeedback::Losses(LossSnapshot {
-                loss: log.loss.clone(),
+                lost: log.lost.clone(),
                 doubt: log.doubt,
                 missed: log.missed.clone(),
                 confirmed: log
@@ -696,17 +687,4 @@ impl MessageStore {
             assert_eq!(first_unstable, (log.unstable_bytes > 0).then_some(log.stable));
         }
     }
-}
-
-/// What becomes of an entry on a side that is broken or has a legacy neighbour.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum BridgeOutcome {
-    /// The entry is not meant for this side, so no loss is reported.
-    NotNeeded,
-    /// The legacy neighbour is sent the message, but cannot confirm its delivery end to end.
-    HandedOver,
-    /// The legacy neighbour is owed the entry but cannot be sent it: it is too long, or a hole.
-    Missed,
-    /// The side is broken. Its members may still get the entry from the history after a repair.
-    InDoubt,
 }
