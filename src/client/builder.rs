@@ -18,10 +18,10 @@ use super::{
     driver::{
         NodeDriver, SuspendSource,
         commands::NodeShared,
-        events::{EventQueue, EventSink},
+        events::EventQueue,
         intake::CommandIntake,
         members::MemberQueries,
-        node_queue::{QUEUE_BYTES, ReaderSignals},
+        node_queue::{NodeSink, QUEUE_BYTES, ReaderSignals},
         trouble::TroubleWarning,
     },
     options::{NodeIdentity, trim},
@@ -105,7 +105,6 @@ impl Node {
                 message_bytes_max: RELIABLE_BYTES_MAX,
                 is_receiving: true,
                 is_watching: false,
-                is_strict: true,
             },
             event_queue_bytes: QUEUE_BYTES,
         }
@@ -347,7 +346,7 @@ impl ChainBuilder {
         self,
         service: &ServiceUrl,
         (identity, ports): (NodeIdentity, [u16; 2]),
-        (sink, reader): (Box<dyn EventSink>, Arc<ReaderSignals>),
+        (sink, reader): (NodeSink, Arc<ReaderSignals>),
         suspends: SuspendSource,
     ) -> Result<(NodeDriver, NodeSender, CloseHandle), JoinFailed> {
         if self.grace > GRACE_MAX {
@@ -365,7 +364,6 @@ impl ChainBuilder {
         let (close, closed) = oneshot::channel();
         let (finished, links) = (watch::Sender::new(false), watch::Sender::new(Sides::default()));
         let shared = Arc::new(NodeShared {
-            undelivered: Default::default(),
             losses: Mutex::default(),
             finished: finished.subscribe(),
             has_crashed: Default::default(),
@@ -420,7 +418,6 @@ impl ChainBuilder {
         };
         NodeSettings {
             join,
-            key: identity.key,
             transport: self.transport,
             excluded: self.excluded.into(),
             delivery: self.delivery,

@@ -3,12 +3,11 @@
 
 use std::{fmt, io, path::PathBuf, sync::Arc};
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+
 use super::{
     JoinFailed,
-    core::{
-        keys::{KeySeed, NodeKeys},
-        link::datagram::auth::NodeKey,
-    },
+    core::keys::{KeySeed, NodeKeys},
 };
 use crate::{base::limits::MESSAGE_BYTES_MAX, wire::v2::client::Credentials};
 
@@ -42,8 +41,6 @@ pub struct NodeOptions {
 /// The parts of a node's identity that are fixed for its lifetime.
 pub(super) struct NodeIdentity {
     pub(super) credentials: Credentials,
-    /// The key pair whose public half is in `credentials`.
-    pub(super) key: NodeKey,
     pub(super) keys: Arc<NodeKeys>,
 }
 
@@ -55,20 +52,20 @@ impl fmt::Debug for NodeOptions {
 }
 
 impl NodeOptions {
-    /// Builds the identity of a new node, with a fresh key pair for the datagram protocol.
+    /// Builds the identity of a new node.
     pub(super) fn identity_with(
         &self,
         chain: &str,
         secret: String,
         seed: KeySeed,
     ) -> Result<NodeIdentity, JoinFailed> {
-        let key = NodeKey::new(random_bytes()?);
         let credentials = Credentials {
             secret,
             chain: chain.to_owned(),
             token: trim(&self.token).to_owned(),
             name: self.name.clone(),
-            key: key.public.clone(),
+            // The service and the neighbours tell a member's processes apart by this text.
+            key: BASE64_URL_SAFE_NO_PAD.encode(random_bytes::<32>()?),
             data: self.data.clone(),
             access_token: String::new(),
         };
@@ -76,7 +73,7 @@ impl NodeOptions {
         if length > CREDENTIALS_BYTES_MAX {
             return Err(JoinFailed::TooMuch(length));
         }
-        Ok(NodeIdentity { credentials, key, keys: node_keys(seed)? })
+        Ok(NodeIdentity { credentials, keys: node_keys(seed)? })
     }
 }
 

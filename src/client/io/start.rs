@@ -16,10 +16,7 @@ use crate::{
     client::{
         BlockingNode, ChainBuilder, JoinFailed, Node, NodeSender, Scheme, ServiceUrl,
         builder::CloseHandle,
-        driver::{
-            events::EventSink,
-            node_queue::{NodeEventReceiver, ReaderSignals},
-        },
+        driver::node_queue::{NodeEventReceiver, NodeSink, ReaderSignals},
     },
     platform::suspend::SuspendWatch,
 };
@@ -61,7 +58,7 @@ impl ChainBuilder {
     /// Spawns the node's task.
     async fn start(
         self,
-        sink: Box<dyn EventSink>,
+        sink: NodeSink,
         reader: Arc<ReaderSignals>,
     ) -> Result<(NodeSender, CloseHandle), JoinFailed> {
         let urls = self.urls()?;

@@ -105,7 +105,6 @@ impl DeliveryError {
             }
             LossTally { not_received: 1.., .. } => Err(Self::NotReceived { messages, is_expected }),
             LossTally { alone: 1.., .. } => Err(Self::Alone { messages }),
-            LossTally { is_unconfirmed: true, .. } => Err(Self::Unconfirmed),
             LossTally { .. } => Ok(()),
         }
     }

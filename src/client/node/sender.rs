@@ -20,7 +20,7 @@ use crate::{
     client::{
         core::{action::MemberQueryResult, messaging::SubmittedMessage, service::MemberQueryKind},
         driver::budget::{BudgetClaim, BudgetLane},
-        driver::commands::{NodeCommand, NodeShared, ReliableCommand, UnreliableCommand},
+        driver::commands::{NeighbourCommand, NodeShared, ReliableCommand, UnreliableCommand},
         driver::members::MemberQuery,
         event::{LinkInfo, MemberPath, Status},
         link_stats::LinkStats,
@@ -44,7 +44,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct NodeSender {
     pub(in crate::client) shared: Arc<NodeShared>,
-    pub(in crate::client) commands: mpsc::Sender<NodeCommand>,
+    pub(in crate::client) commands: mpsc::Sender<NeighbourCommand>,
     pub(in crate::client) reliable: mpsc::UnboundedSender<ReliableCommand>,
     pub(in crate::client) unreliable: mpsc::Sender<UnreliableCommand>,
     pub(in crate::client) queries: mpsc::Sender<MemberQuery>,
@@ -220,7 +220,7 @@ impl NodeSender {
         if bytes.len() > LINK_MESSAGE_BYTES_MAX {
             return Err(SendError::TooLarge { size: bytes.len(), limit: LINK_MESSAGE_BYTES_MAX });
         }
-        let command = NodeCommand::Send { part, bytes, reliable: true };
+        let command = NeighbourCommand::Send { part, bytes };
         self.commands.send(command).await.map_err(|_| self.ended())
     }
 
@@ -309,9 +309,7 @@ impl NodeSender {
         if !self.settle().await {
             return Err(self.shared().why_gone(DeliveryError::Aborted, DeliveryError::Crashed));
         }
-        let mut tally = self.shared().with_losses(std::mem::take);
-        let [tail, head] = self.shared().take_undelivered();
-        tally.lost = tally.lost.saturating_add(tail.max(head));
+        let tally = self.shared().with_losses(std::mem::take);
         DeliveryError::check(&tally, departed)
     }
 
@@ -320,7 +318,7 @@ impl NodeSender {
     pub(super) async fn settle(&self) -> bool {
         let (done, flushed) = oneshot::channel();
         let is_flushed = self.await_outcomes(None).await
-            && self.commands.send(NodeCommand::Flush(done)).await.is_ok()
+            && self.commands.send(NeighbourCommand::Flush(done)).await.is_ok()
             && flushed.await.is_ok();
         // A flush fails if the node is ending. The node then counts its undelivered messages.
         is_flushed || self.shared().wait_until_finished().await

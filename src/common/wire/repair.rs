@@ -5,8 +5,6 @@
 //!   socket that lost its neighbour
 //! - reply: `{"msg":"CONNECT","ip":"ip:port"}`
 
-#[cfg(feature = "client")]
-use std::net::SocketAddr;
 use std::{net::IpAddr, sync::Arc};
 
 use serde::Serialize;
@@ -53,44 +51,9 @@ pub fn reply(ip: &Socket) -> Vec<u8> {
     serde_json::to_vec(&Reply { msg: "CONNECT", ip: ip.to_string() }).expect("strings encode")
 }
 
-/// Encodes a client's request. It must be sent in one write with nothing after it, because the
-/// original implementation reads only once.
-#[cfg(feature = "client")]
-pub fn request(id: super::link::LeaveId, orphan: SocketAddr) -> String {
-    #[derive(Serialize)]
-    struct Request {
-        msg: &'static str,
-        id: String,
-        ip: SocketAddr,
-    }
-    let request = Request { msg: "RECONNECT", id: id.to_string(), ip: orphan };
-    serde_json::to_string(&request).expect("strings encode")
-}
-
-/// Decodes a [`reply`] into the new neighbour's socket.
-#[cfg(feature = "client")]
-pub fn parse_reply(object: &Object) -> Option<SocketAddr> {
-    object.neighbour()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(feature = "client")]
-    fn requests_and_replies_round_trip() {
-        let orphan = "[2001:db8::1]:6".parse().unwrap();
-        let text = request(crate::wire::link::LeaveId(10), orphan);
-        let id = "0000000000000000000000000000000a";
-        assert_eq!(text, format!(r#"{{"msg":"RECONNECT","id":"{id}","ip":"[2001:db8::1]:6"}}"#));
-        let object = serde_json::from_str(&text).unwrap();
-        let sent =
-            ReconnectRequest::parse(&object, AddressPolicy::Any, [10, 0, 0, 1].into()).unwrap();
-        assert_eq!(&*sent.id.0, id);
-        let object = serde_json::from_slice(&reply(&sent.orphan.0)).unwrap();
-        assert_eq!(parse_reply(&object), Some(orphan));
-    }
 
     #[test]
     fn repair_replies_match_the_original_implementation() {

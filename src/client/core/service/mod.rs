@@ -82,9 +82,9 @@ pub(super) enum ServiceEvent {
     Status(Status),
     /// A session has begun, perhaps with another instance. The certificate is verified.
     Welcomed(Box<Certified>),
-    /// The service has answered a PING, with its log time if it knows that.
+    /// The service has answered a PING, with its log time.
     Pong {
-        time: Option<u64>,
+        time: u64,
         requested_at: Instant,
     },
     /// An answer to [`ServiceClient::ask_keys`].

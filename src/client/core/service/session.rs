@@ -202,8 +202,9 @@ impl ServiceClient {
             if let Some(requested_at) = requested_at
                 && self.session.is_established()
                 && object.text("msg") == Some("PONG")
+                && let Some(time) = time_in_pong(object)
             {
-                self.emit(ServiceEvent::Pong { time: time_in_pong(object), requested_at });
+                self.emit(ServiceEvent::Pong { time, requested_at });
             }
             // An earlier message may have waited in the socket since before the fault.
             let is_current =

@@ -87,18 +87,11 @@ impl ServiceClient {
     pub(super) fn take_certificate(&mut self, welcome: &Object, id: &str) -> Option<Certified> {
         let requested_at = self.identity.requested_at.pop_front()?;
         let chain = welcome.text("chain").unwrap_or_default();
-        let WelcomeIdentity { issuer, certificate, is_strict, .. } =
-            WelcomeIdentity::parse(welcome)?;
+        let WelcomeIdentity { issuer, certificate, .. } = WelcomeIdentity::parse(welcome)?;
         let is_valid = id.parse() == Ok(certificate.member)
             && certificate.keys == self.identity.keys.public
             && certificate.is_issued_by(issuer, chain);
-        is_valid.then(|| Certified {
-            issuer,
-            chain: chain.to_owned(),
-            certificate,
-            requested_at,
-            is_strict,
-        })
+        is_valid.then(|| Certified { issuer, chain: chain.to_owned(), certificate, requested_at })
     }
 
     pub(crate) fn has_grace(&self) -> bool {
