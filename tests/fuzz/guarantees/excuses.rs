@@ -53,7 +53,7 @@ excuses! {
     HistoryFull: "which keep the room's last 8 MiB for it.",
     UnreadQueue: "The recipient read nothing from its full event queue for 8 s.",
     NotJoined: "The sender could not join for 15 s.",
-    NoKey: "it is not sent, and is `Lost` after at most 15 s",
+    NoKey: "The sender could not get the recipient's key for 15 s.",
     ToldAlone: "A flush shortens that wait to 2 s, and then drops the messages and reports \
         `Alone`.",
     GraverError: "If several errors apply, it reports only the first in this table.",
@@ -81,10 +81,6 @@ excuses! {
         or from the service",
     AbsentIsLeft: "Members that watch the list get `Left` for an absent member too",
 
-    // Only the simulator in `messaging::tests` has these cases.
-    OlderNode: "Older nodes and services promise less.",
-    Unsealed: "the message travels unsealed, after at most 2 s",
-    Forger: "A forwarder can pose as an older node",
 }
 
 /// In how many histories of a run each excuse was used.

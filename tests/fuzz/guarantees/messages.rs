@@ -32,7 +32,7 @@ impl Oracle<'_> {
                         (Breach::Wrong, !is_right),
                         (Breach::Twice, !had.insert(id) || self.had_before_restart(id, reader)),
                         (Breach::Reordered, latest.insert(id.0, id.1) > Some(id.1)),
-                        (Breach::Unverified, !is_verified && !self.is_in_dispute(id, reader)),
+                        (Breach::Unverified, !is_verified),
                         (Breach::Unowed, self.is_too_old(id, reader)),
                     ];
                     for (breach, _) in checks.into_iter().filter(|it| it.1) {

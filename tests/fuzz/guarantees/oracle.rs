@@ -13,7 +13,7 @@ use super::{
     Millis, NEVER, SECOND,
     excuses::Excuse,
     record::{Life, MessageId, Record, Seen, Sent},
-    script::{Act, Fault, Mode},
+    script::{Act, Fault},
     seconds,
     spans::{Span, Spans},
 };
@@ -24,7 +24,7 @@ pub(super) const ABSENCE: Millis = 30 * SECOND;
 /// How long a chain may take to work again after a member has failed, come or gone.
 pub(super) const REPAIR: Millis = 5 * SECOND;
 
-/// How long messages wait for a newcomer, for a gap to close, and for a key in strict mode.
+/// How long messages wait for a newcomer, for a gap to close, and for a key.
 pub(super) const KEPT: Millis = 15 * SECOND;
 
 /// How long a flush waits for a newcomer.
@@ -541,11 +541,16 @@ impl<'a> Oracle<'a> {
     }
 
     /// Returns whether a message's sender has lacked the service for too long: to join, or to get
-    /// a key in strict mode.
+    /// the key of a member that it does not know.
     pub(super) fn may_stay_unsent(&self, id: MessageId) -> bool {
         let (sender, Sent { at, to, .. }) = (&self.lives[id.0], self.sent(id));
         let offline = self.outages.with(self.absences(id.0)).bridged(REPAIR);
-        let needs_key = self.record.mode == Mode::Strict && to.is_some();
+        // A full table forgets a key, and so does the news that its member has left.
+        let has_left =
+            |to| self.lives.iter().any(|it| it.id == Some(to) && it.exit == Some(Act::Leave));
+        let needs_key = to.is_some_and(|to| {
+            !sender.knows(to, at) || self.record.has_small_tables || has_left(to)
+        });
         let joined_late = at.max(sender.start.start + KEPT) <= sender.joined_at.min(sender.end.end);
         self.accepts(Excuse::NotJoined) && joined_late
             || self.accepts(Excuse::NoKey)

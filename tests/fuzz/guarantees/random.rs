@@ -78,7 +78,8 @@ impl Script {
         }
         author.add_graces();
         author.steps.sort_by_key(|step| step.at);
-        Self { mode: Mode::ALL[(seed % 3) as usize], seed, steps: author.steps }
+        let mode = if seed % 3 == 2 { Mode::ChainOnly } else { Mode::Default };
+        Self { mode, seed, steps: author.steps }
     }
 
     /// Returns the history of [`Self::random`]. For one seed in ten, a member is also sent a

@@ -73,6 +73,8 @@ pub struct Life {
     pub exit: Option<Act>,
     pub sent: Vec<Sent>,
     pub seen: Vec<(Millis, Seen)>,
+    /// When the program read each `Joined`, and the member's id.
+    pub listed: Vec<(Millis, u64)>,
     pub calls: Vec<Call>,
 }
 
@@ -98,6 +100,14 @@ impl Life {
 
     pub fn is_calling(&self) -> bool {
         self.exit.is_none() && self.calls.last().is_some_and(|call| call.result.is_none())
+    }
+
+    /// Returns whether the program had read a member's `Joined`, or a message from it, by a time.
+    pub(super) fn knows(&self, member: u64, by: Millis) -> bool {
+        let is_from =
+            |seen: &Seen| matches!(seen, Seen::Message { from, .. } if *from == Some(member));
+        self.listed.iter().any(|(at, id)| *at <= by && *id == member)
+            || self.seen.iter().any(|(at, seen)| *at <= by && is_from(seen))
     }
 
     /// Returns whether the process certainly had a link throughout a period.
@@ -154,6 +164,7 @@ impl Record {
             exit: None,
             sent: Vec::new(),
             seen: Vec::new(),
+            listed: Vec::new(),
             calls: Vec::new(),
         });
         self.lives.len() - 1

@@ -1,7 +1,7 @@
 //! Scripts of faults and messages, and their text format. Lines or semicolons separate the steps:
 //!
 //! ```text
-//! mode strict
+//! mode chain-only
 //! 0 a start; 0.5 b start
 //! 2 b cut 16
 //! 3..9/0.5 a send all 20
@@ -19,17 +19,15 @@ use super::{Millis, SECOND, seconds};
 pub enum Mode {
     #[default]
     Default,
-    Strict,
     ChainOnly,
 }
 
 impl Mode {
-    pub const ALL: [Self; 3] = [Self::Default, Self::Strict, Self::ChainOnly];
+    pub const ALL: [Self; 2] = [Self::Default, Self::ChainOnly];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Default => "default",
-            Self::Strict => "strict",
             Self::ChainOnly => "chain-only",
         }
     }

@@ -32,10 +32,10 @@ fn a_newcomer_gets_the_broadcast_of_a_member_with_a_slow_clock() {
 
 #[test]
 #[ignore = "slow"]
-fn a_strict_member_trusts_a_newcomer_after_an_outage_and_many_visitors() {
+fn a_member_trusts_a_newcomer_after_an_outage_and_many_visitors() {
     let visitors = visits(320, "ABCDE", "send-unreliable");
     let record = play(
-        Mode::Strict,
+        Mode::Default,
         &format!(
             "0 * small-tables; 0 a start; 0.1 c start; 2 * outage 300; 315 c send-unreliable; \
             {visitors} 335 b start; 337 b send all 20"
@@ -77,7 +77,7 @@ fn members_that_restart_in_turn_greet_each_other_without_a_wait() {
 #[ignore = "slow"]
 fn a_forgotten_certificate_is_fetched_again_before_a_message_is_dropped() {
     expect_kept(&Script::parse(
-        "mode strict; seed 493; 0 * small-tables; 0 a start; 0.05 b start; 0.36 b send a 20; \
+        "seed 493; 0 * small-tables; 0 a start; 0.05 b start; 0.36 b send a 20; \
         3.59 A start; 4.99 A leave; 5.59 B start; 6.14 b send all 20; 7.1 B leave; 8.09 C start; \
         9.35 C send-unreliable; 10.12 D start; 11.07 D leave; 11.67 E start; 13.48 F start; \
         17.01 G start; 18.66 H start; 20.53 I start; 22.37 J start; 36.62 a kill; \
@@ -107,9 +107,9 @@ fn a_barrier_from_around_the_start_waits_briefly() {
         "mode default; seed 1317; 0 b clock 1.05; 0 a clock 0.95; 0 a start; 0 b start; \
         342.36 a send b 20; 342.4 * outage 4.2; 342.42 a send all 20; 342.43 b kill; \
         343.06 b start",
-        "mode strict; seed 2314; 0 e clock 0.95; 0 a start; 2.57 a cut 37.25; 11.09 e start; \
+        "seed 2314; 0 e clock 0.95; 0 a start; 2.57 a cut 37.25; 11.09 e start; \
         11.91 a send e 20; 11.91 a send all 20",
-        "mode strict; seed 2158; 0.47 d start; 0.5 e start; 3.71 b start; 7.72 b kill; \
+        "seed 2158; 0.47 d start; 0.5 e start; 3.71 b start; 7.72 b kill; \
         340.91 d send b 150000; 340.91 d send all 20; 341.04 b start",
     ] {
         expect_kept(&Script::parse(steps));

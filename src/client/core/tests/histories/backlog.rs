@@ -117,7 +117,7 @@ fn a_backlog_arrives_although_its_recipient_misses_the_broadcasts_after_it() {
         // The recipient has the barrier already when it goes offline.
         format!("{room}; 1 a send c 20; {backlog}; 8.1 c cut 20"),
         // The sender is alone, and so has signed nothing when it evicts the barrier.
-        format!("mode strict; 0 a start; 0.1 c start; 1 a send c 20; 2 c pause 28; {backlog}"),
+        format!("0 a start; 0.1 c start; 1 a send c 20; 2 c pause 28; {backlog}"),
     ] {
         let record = expect_kept(&Script::parse(&format!("{steps}; {FLOOD}"))).record;
         let arrivals = record.lives.last().unwrap().arrivals();

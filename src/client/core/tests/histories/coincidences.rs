@@ -7,7 +7,7 @@ use super::{expect_kept, guarantees::script::Script};
 #[test]
 fn the_last_message_of_a_restarted_member_waits_for_no_joined() {
     expect_kept(&Script::parse(
-        "mode strict; seed 31086118; 0 a start; 0.37 c start; 1.82 d start; 9.65 e start; \
+        "seed 31086118; 0 a start; 0.37 c start; 1.82 d start; 9.65 e start; \
         9.68 d send all 20; 10.01 d kill; 11.86 d start; 12.01 c cut 8.03; 12.05 d send all 20",
     ));
 }
@@ -16,7 +16,7 @@ fn the_last_message_of_a_restarted_member_waits_for_no_joined() {
 #[test]
 fn a_barrier_outlasts_an_absence_of_its_reader() {
     expect_kept(&Script::parse(
-        "mode strict; seed 31201900; 0 a start; 0.11 b no-udp; 0.11 b trip 0.15; 0.11 b start; \
+        "seed 31201900; 0 a start; 0.11 b no-udp; 0.11 b trip 0.15; 0.11 b start; \
         0.21 c uplink 1000; 0.21 c loss 2; 0.21 c start; 1.52 c send all 5000; \
         2.11 a send b 20; 2.11 a send all 150000; 4.5 b cut 27.92",
     ));
@@ -74,7 +74,7 @@ fn a_message_to_the_sender_itself_does_not_wait_for_room_in_the_log() {
 #[test]
 fn a_node_that_was_offline_answers_its_new_neighbour_in_time() {
     expect_kept(&Script::parse(
-        "mode strict; seed 31402735; 0 a start; 0.33 b start; 0.54 c start; 0.57 d start; \
+        "seed 31402735; 0 a start; 0.33 b start; 0.54 c start; 0.57 d start; \
         2.57 a send all 20; 5.85 b kill; 8.01 d send all 20; 8.02 d cut 2.96; 10.06 a cut 2.04",
     ));
 }
@@ -84,7 +84,7 @@ fn a_node_that_was_offline_answers_its_new_neighbour_in_time() {
 #[test]
 fn a_message_without_a_key_is_no_gap_for_a_later_process() {
     expect_kept(&Script::parse(
-        "mode strict; seed 31452649; 1.97 * outage 8.41; 2.08 f start; 2.34 g start; \
+        "seed 31452649; 1.97 * outage 8.41; 2.08 f start; 2.34 g start; \
         13.79 g send f 20; 13.79 g send all 20; 13.9 * outage 0.89; 18.63 f kill; \
         20.43 g send all 20; 21.11 * outage 1; 23.62 f start; 64.18 g send all 20",
     ));
@@ -113,7 +113,7 @@ fn a_sleep_after_the_neighbours_slow_line_causes_no_hold_down() {
 #[test]
 fn a_program_that_has_stopped_reading_loses_nothing_while_it_ends() {
     expect_kept(&Script::parse(
-        "mode strict; seed 31620124; 0 a start; 0 a send all 20; 0.28 b no-udp; \
+        "seed 31620124; 0 a start; 0 a send all 20; 0.28 b no-udp; \
         0.28 b trip 0.15; 0.28 b start; 1.72 b deaf 10.56; 2.99 b send b 20; 3.17 b detach",
     ));
 }

@@ -270,6 +270,7 @@ impl Program {
             }
             NodeEvent::Joined(member) => {
                 self.departed.remove(&member.id);
+                record.lives[self.life].listed.push((record.now, member.id.number()));
                 None
             }
             NodeEvent::Status(status) => {

@@ -428,7 +428,7 @@ fn a_pause_during_a_handshake_does_not_delay_the_repair_of_that_link() {
 #[test]
 #[ignore = "slow"]
 fn a_large_message_does_not_wait_for_an_absent_member_on_the_wrong_side() {
-    let steps = "mode strict; seed 10858; 0 a start; 0.18 b start; 0.38 c start; 0.76 d start; \
+    let steps = "seed 10858; 0 a start; 0.18 b start; 0.38 c start; 0.76 d start; \
                  1.12 e start; 1.13 e send a 20; 7.91 e suspend 2.55; 8.46 b suspend 2.48; \
                  8.69 a kill; 8.92 d kill; 9.3 a start; 9.73 a pause 36.33; 9.87 d start; \
                  10.89 d send e 5000";
@@ -438,7 +438,7 @@ fn a_large_message_does_not_wait_for_an_absent_member_on_the_wrong_side() {
 #[test]
 #[ignore = "slow"]
 fn a_shortcut_that_came_up_before_a_pause_makes_no_message_look_new() {
-    let steps = "mode strict; seed 11248; 0 a no-udp; 0 a start; 0.2 b start; 0.2 c trip 0.15; \
+    let steps = "seed 11248; 0 a no-udp; 0 a start; 0.2 b start; 0.2 c trip 0.15; \
                  0.2 c uplink 1000; 0.2 c start; 0.37 e uplink 1000; 0.37 e start; \
                  1.79 b pause 4.73; 1.79 c pause 17.28; 13.55 e send all 20; 17.94 e send all 20; \
                  18.95 f no-udp; 18.95 f start; 19.25 e send all 20";
@@ -466,7 +466,7 @@ fn a_member_that_returns_to_a_paused_neighbour_is_not_held_down() {
 #[ignore = "slow"]
 fn a_barrier_from_just_before_a_start_causes_no_gap_when_its_sender_crashes() {
     expect_kept(&Script::parse(
-        "mode strict; seed 32086; 0 a start; 0.18 b start; 3.91 b kill; 4.27 a send b 20; \
+        "seed 32086; 0 a start; 0.18 b start; 3.91 b kill; 4.27 a send b 20; \
         4.27 a send all 150000; 4.31 b start; 4.78 a kill; 16.87 a start",
     ));
 }
@@ -503,7 +503,7 @@ fn a_node_that_sleeps_while_it_asks_whether_it_is_alone_reports_no_broken_chain(
 #[test]
 #[ignore = "slow"]
 fn a_newcomer_keeps_the_stranded_messages_of_its_neighbour() {
-    let crashes = "mode strict; seed 30094; 0 a no-udp; 0 a start; 0.02 b start; 0.27 c start; \
+    let crashes = "seed 30094; 0 a no-udp; 0 a start; 0.02 b start; 0.27 c start; \
         0.45 d start; 0.6 e start; 0.83 f start; 0.93 g no-udp; 0.93 g start; 0.97 b send f 20; \
         2.32 * outage 8.02; 2.54 g send all 20; 7.5 h start; 13.91 * outage 5.06; \
         25.77 g send all 20; 25.93 g kill";
@@ -524,10 +524,10 @@ fn a_newcomer_keeps_the_stranded_messages_of_its_neighbour() {
 #[test]
 #[ignore = "slow"]
 fn an_error_is_expected_by_the_time_of_the_call_even_if_the_message_waited() {
-    let steps = "seed 42048; 0 a no-udp; 0 a trip 0.15; 0 a start; 0 a send all 20; 0.26 b start; \
-        2.05 b send a 20; 2.05 b flush; 2.37 b pause 5.91; 3.75 a leave; 4.54 b cut 5.47; \
-        10.41 c start";
-    let result = expect_kept(&Script::parse(steps)).record.lives[1].calls[0].result;
+    let steps = "seed 42048; 0 a no-udp; 0 a trip 0.15; 0.26 b start; 0.6 a start; \
+        0.6 a send all 20; 2.05 b send a 20; 2.05 b flush; 2.37 b pause 5.91; 3.75 a leave; \
+        4.54 b cut 5.47; 10.41 c start";
+    let result = expect_kept(&Script::parse(steps)).record.lives[0].calls[0].result;
     assert_eq!(result.unwrap().1, Outcome::NotReceived { is_expected: true });
 }
 

@@ -135,8 +135,8 @@ fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() 
 #[ignore = "slow"]
 fn a_message_from_just_before_the_start_may_cause_a_gap_only_if_no_member_has_kept_it() {
     let mut record = expect_kept(&Script::parse(
-        "mode strict; seed 31062637; 0 a start; 0.04 a send all 20; 0.04 a flush; \
-        0.19 b trip 0.15; 0.19 b start; 0.52 c no-udp; 0.52 c trip 0.15; 0.52 c start; \
+        "seed 31062637; 0 a start; 0.04 a send all 20; 0.04 a flush; \
+        0.19 b trip 0.15; 0.19 b start; 0.52 c no-udp; 0.52 c trip 0.3; 0.52 c start; \
         0.57 a send all 20; 1.93 a kill; 2.22 b pause 46.52",
     ))
     .record;
@@ -260,7 +260,7 @@ fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_
 fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
     let mut record = expect_kept(&Script::parse(
         "seed 31088583; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
-        2.53 b suspend 5.61; 9.42 b kill",
+        1.93 b suspend 6.21; 9.42 b kill",
     ))
     .record;
     record.faults[0].2.end = 6400;
@@ -272,12 +272,12 @@ fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
 #[ignore = "slow"]
 fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
     let mut record = expect_kept(&Script::parse(
-        "seed 31088583; 0 a start; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
+        "seed 31088583; 0 a start; 0.29 b no-udp; 0.29 b trip 0.15; 0.58 c start; 0.89 b start; \
         2.53 b suspend 5.61; 7.54 a pause 18.49; 9.42 b kill; 9.51 c send all 20; 9.51 c flush",
     ))
     .record;
-    let link = Seen::Up(record.lives[1].id);
-    record.lives[2].seen.push((2 * SECOND, link));
+    let link = Seen::Up(record.lives[2].id);
+    record.lives[1].seen.push((2 * SECOND, link));
     assert!(has_breach(&record, Breach::Hang));
 }
 
@@ -286,7 +286,7 @@ fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
 #[ignore = "slow"]
 fn a_flush_may_wait_for_an_unseen_failure_only_for_15_s_after_its_own_return() {
     let mut record = expect_kept(&Script::parse(
-        "mode strict; seed 31204153; 0 a start; 0.08 b start; 0.12 c start; 5.95 a cut 16.55; \
+        "seed 31204153; 0 a start; 0.08 b start; 0.12 c start; 5.95 a cut 16.55; \
         6.4 a send c 20; 6.4 a flush; 7.97 c kill; 9.79 * outage 2.33; 9.83 b cut 39.16",
     ))
     .record;
@@ -302,7 +302,7 @@ fn an_error_may_be_unexpected_only_if_another_query_has_delayed_the_question() {
     let mut record = expect_kept(&Script::parse(
         "mode chain-only; seed 31204073; 0.18 b start; 0.53 c start; 5.11 d start; 6.67 e start; \
         11.21 f start; 21.36 b send c 20; 21.36 b flush; 21.36 b leave; 21.42 f send d 20; \
-        21.42 f send all 20; 21.42 f send b 20",
+        21.42 f send all 20; 21.424 f send b 20",
     ))
     .record;
     record.lives[4].sent[0].at -= 125;
@@ -452,30 +452,32 @@ fn a_late_reading_excuses_an_older_message_only_within_a_quarter_of_its_delay() 
 
 /// The broadcast is 2 s older than `b`, so it takes a delay of 9 s to leave its age in doubt.
 #[test]
-fn an_older_message_may_arrive_unverified_only_after_a_long_delay() {
+fn an_older_message_may_arrive_only_after_a_long_delay() {
     let script = "0 a start; 0.1 c start; 2 a send all 9; 4 b start";
     let mut record = expect_kept(&Script::parse(script)).record;
     let message = first_message(record.lives[0].id, false);
     record.lives[2].seen.insert(0, (0, message));
     for (at, drift, is_too_old) in [(11_000, 0, false), (10_900, 0, true), (7000, 100, false)] {
         (record.lives[2].seen[0].0, record.drift) = (at, drift);
-        for breach in [Breach::Unowed, Breach::Unverified] {
-            assert_eq!(has_breach(&record, breach), is_too_old, "{breach:?} at {at}");
-        }
+        assert_eq!(has_breach(&record, Breach::Unowed), is_too_old, "at {at}");
+        assert!(has_breach(&record, Breach::Unverified), "at {at}");
     }
 }
 
 #[test]
-fn a_slightly_older_message_may_arrive_unverified_only_with_a_wrong_clock() {
-    let script = "0 a start; 0.1 c start; 2 a send all 9; 2.5 b start";
+fn a_message_may_be_lost_for_lack_of_a_key_only_if_its_recipient_is_a_stranger() {
+    let script = "0 a start; 0.1 b start; 0.2 c start; 1 c send all 9; 2 * outage 16; \
+        3 a send c 9; 3 a flush";
     let mut record = expect_kept(&Script::parse(script)).record;
     record.lives[2].seen.retain(|(_, it)| !matches!(it, Seen::Message { id: (0, 0), .. }));
-    let message = first_message(record.lives[0].id, false);
-    record.lives[2].seen.insert(0, (3 * SECOND, message));
-    for (drift, start, is_wrong) in [(0, 2500, true), (100, 2500, false), (100, 1900, true)] {
-        (record.drift, record.lives[2].start) = (drift, start..start);
-        assert_eq!(has_breach(&record, Breach::Unverified), is_wrong);
-    }
+    record.lives[0].calls[0].result = Some((18 * SECOND, Outcome::Lost));
+    record.lives[0].listed.clear();
+    assert!(has_breach(&record, Breach::FalseLost), "it has heard from the recipient");
+    record.lives[0].seen.retain(|(_, it)| !matches!(it, Seen::Message { .. }));
+    assert!(!has_breach(&record, Breach::FalseLost));
+    let id = record.lives[2].id.unwrap();
+    record.lives[0].listed.push((SECOND, id));
+    assert!(has_breach(&record, Breach::FalseLost), "it has listed the recipient");
 }
 
 /// `b` resumes its session while it is paused, and is killed before it has a link. `d` joins behind
@@ -516,7 +518,7 @@ fn a_flush_may_wait_for_an_unseen_death_only_if_an_outage_has_hidden_it() {
 fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_long_absence() {
     let mut record = expect_kept(&Script::parse(
         "seed 969; 0.16 c start; 0.77 f no-udp; 0.77 f trip 0.15; 0.77 f start; 0.77 f send c 20; \
-        1.07 g trip 0.15; 1.07 g start; 3.45 g pause 65; 12.27 A start",
+        1.07 g trip 0.15; 1.07 g start; 2.85 g pause 65; 12.27 A start",
     ))
     .record;
     record.faults[0].2.end = 30 * SECOND;
