@@ -7,10 +7,7 @@
 use std::{thread::sleep, time::Duration};
 
 use emnetchain_common::{
-    base::{
-        clock,
-        ids::{InstanceId, InstanceIdExt as _},
-    },
+    base::{clock, ids::InstanceId},
     platform::console::try_say,
 };
 use emnetchain_service::{

@@ -2,17 +2,17 @@
 
 use super::{
     ChainBuilder,
-    url::{ADDRESSES_MAX, Scheme, ServiceUrl, UrlError, UrlErrorKind},
+    url::{ADDRESSES_MAX, ServiceUrl, UrlError, UrlErrorKind},
 };
 use crate::base::{
     ids::ChainName,
     limits::{SEATED_NAME_BYTES_MAX, SEATS_MAX},
 };
 
-/// Checks a builder's URLs and the options of its room, and returns the URLs' scheme. This is for
-/// the bindings, which report an invalid argument before they start a node.
-pub fn check_url(builder: &ChainBuilder) -> Result<Scheme, UrlError> {
-    Ok(builder.urls()?[0].scheme)
+/// Checks a builder's URLs and the options of its room. This is for the bindings, which
+/// report an invalid argument before they start a node.
+pub fn check_url(builder: &ChainBuilder) -> Result<(), UrlError> {
+    builder.urls().map(drop)
 }
 
 impl ChainBuilder {

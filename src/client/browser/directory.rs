@@ -192,13 +192,7 @@ mod tests {
             let (directory, service) = directory(&[text]).unwrap();
             assert_eq!((&*directory.given[0].to_string(), &*service.name), (dialled, chain));
         }
-        for urls in [
-            &[][..],
-            &["ws://a/b c"],
-            &["ws://a/b/"],
-            &["emnet+seed://a"],
-            &["ws://a/b", "ws://c/d"],
-        ] {
+        for urls in [&[][..], &["ws://a/b c"], &["ws://a/b/"], &["ws://a/b", "ws://c/d"]] {
             assert!(directory(urls).is_err(), "{urls:?}");
         }
     }

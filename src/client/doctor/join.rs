@@ -16,7 +16,7 @@ use crate::{
         room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, ROOM_FULL, TOKEN_EXPIRED},
         v2::{
             Code,
-            client::{CodeExt as _, Credentials, NodeRequest},
+            client::{Credentials, NodeRequest},
         },
     },
 };

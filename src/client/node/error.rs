@@ -23,7 +23,7 @@ impl SendError {
 #[non_exhaustive]
 pub enum DeliveryError {
     /// A recipient has missed messages. It was unreachable for too long, did not read its events,
-    /// or refuses such messages, as in strict mode.
+    /// or takes no messages, or its key was not available.
     #[error("messages that have not reached every addressee: {messages}")]
     #[non_exhaustive]
     Lost {
@@ -47,15 +47,14 @@ pub enum DeliveryError {
         /// The number of messages.
         messages: u64,
     },
-    /// No loss is known, but the chain contains an older client. Beyond that client, messages
-    /// travel hop by hop and nobody confirms them.
-    #[error("delivery is unconfirmed beyond an older client in the chain")]
+    /// Never returned: every recipient confirms its messages.
+    #[error("delivery is unconfirmed")]
     Unconfirmed,
     /// The node's runtime was shut down, so it is unknown whether its messages arrived.
     #[error("the node's runtime was shut down")]
     Aborted,
     /// Messages are not confirmed, but may have arrived or may still arrive. Their recipient is
-    /// absent or is beyond an older client, or the chain is broken and has not been repaired. If
+    /// absent, or the chain is broken and has not been repaired. If
     /// you send the messages again, the recipient may get them twice.
     #[error("messages that are unconfirmed, and may still arrive: {messages}")]
     #[non_exhaustive]
@@ -74,7 +73,7 @@ impl DeliveryError {
     /// Returns whether this error is normal for a program that is ending, which may then ignore it.
     /// For example, all players say goodbye and quit at the same time.
     ///
-    /// It is always true for `Alone` and `Unconfirmed`, and never for `Lost`, `Aborted` or
+    /// It is always true for `Alone`, and never for `Lost`, `Aborted` or
     /// `Crashed`. For `NotReceived` and `NotConfirmed`, it is true if every recipient concerned had
     /// either only just left, or was known to be gone because the program had read its
     /// [`Left`](crate::client::NodeEvent::Left).

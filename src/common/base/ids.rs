@@ -29,30 +29,21 @@ impl InstanceId {
     const REPLACEMENTS_MAX: u64 = 999;
 }
 
-/// The part of [`InstanceId`] that the other crates use, but that is not public API.
-pub trait InstanceIdExt: Sized {
+impl InstanceId {
     /// Returns this id, then the ids of its replacements in order.
-    fn and_successors(self) -> impl Iterator<Item = Self>;
-
-    /// Returns this id, then the ids that it may replace, latest first.
-    fn and_predecessors(self) -> impl Iterator<Item = Self>;
-
-    /// Returns whether this is the id of a replacement of `older`, direct or not.
-    fn replaces(self, older: Self) -> bool;
-}
-
-impl InstanceIdExt for InstanceId {
-    fn and_successors(self) -> impl Iterator<Item = Self> {
+    pub fn and_successors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_add(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
-    fn and_predecessors(self) -> impl Iterator<Item = Self> {
+    /// Returns this id, then the ids that it may replace, latest first.
+    pub fn and_predecessors(self) -> impl Iterator<Item = Self> {
         (0..=Self::REPLACEMENTS_MAX)
             .map_while(move |count| self.0.checked_sub(count * Self::REPLACEMENT_STEP).map(Self))
     }
 
-    fn replaces(self, older: Self) -> bool {
+    /// Returns whether this is the id of a replacement of `older`, direct or not.
+    pub fn replaces(self, older: Self) -> bool {
         self.and_predecessors().skip(1).any(|id| id == older)
     }
 }

@@ -86,24 +86,14 @@ impl Expulsion {
     }
 }
 
-/// The part of [`Expulsion`] that the other crates use, but that is not public API.
-pub trait ExpulsionExt: Sized {
-    fn is_within_limits(&self) -> bool;
-}
-
-impl ExpulsionExt for Expulsion {
-    fn is_within_limits(&self) -> bool {
+impl Expulsion {
+    pub fn is_within_limits(&self) -> bool {
         self.reason.len() <= REASON_BYTES_MAX && u128::from(self.ban_ms) <= BAN_MAX.as_millis()
     }
 }
 
-/// The part of [`MemberAction`] that the other crates use, but that is not public API.
-pub trait MemberActionExt: Sized {
-    fn check_limits(&self) -> Result<(), RoomError>;
-}
-
-impl MemberActionExt for MemberAction {
-    fn check_limits(&self) -> Result<(), RoomError> {
+impl MemberAction {
+    pub fn check_limits(&self) -> Result<(), RoomError> {
         let is_within = match self {
             Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,
             Self::SetState { data, .. } => data.0.len() <= ROOM_STATE_BYTES_MAX,

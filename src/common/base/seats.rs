@@ -2,43 +2,30 @@
 
 use super::{ids::ChainName, seated_name::SeatedName};
 
-/// The seats and the pool of a [`ChainName`]. These methods are not public API.
-pub trait ChainNameExt {
+impl ChainName {
     /// Returns the seats of a room, or of each room of a pool.
-    fn seats(&self) -> Option<u64>;
-
-    fn is_pool(&self) -> bool;
-
-    /// Returns the pool and the number of a numbered room.
-    fn numbered(&self) -> Option<(&str, u64)>;
-
-    /// Returns the pool of a numbered room, and any other name unchanged. Secrets, shared tokens
-    /// and join policies belong to this name.
-    fn pool_or_self(&self) -> &str;
-
-    /// Returns whether `room` is this room, or a room of this pool.
-    fn covers(&self, room: &Self) -> bool;
-}
-
-impl ChainNameExt for ChainName {
-    fn seats(&self) -> Option<u64> {
+    pub fn seats(&self) -> Option<u64> {
         Some(SeatedName::parse(&self.0)?.seats)
     }
 
-    fn is_pool(&self) -> bool {
+    pub fn is_pool(&self) -> bool {
         self.0.ends_with('~') && SeatedName::parse(&self.0).is_some_and(|it| it.pool.is_some())
     }
 
-    fn numbered(&self) -> Option<(&str, u64)> {
+    /// Returns the pool and the number of a numbered room.
+    pub fn numbered(&self) -> Option<(&str, u64)> {
         let name = SeatedName::parse(&self.0)?;
         name.pool.zip(name.number)
     }
 
-    fn pool_or_self(&self) -> &str {
+    /// Returns the pool of a numbered room, and any other name unchanged. Secrets, shared tokens
+    /// and join policies belong to this name.
+    pub fn pool_or_self(&self) -> &str {
         self.numbered().map_or(&self.0, |(pool, _)| pool)
     }
 
-    fn covers(&self, room: &Self) -> bool {
+    /// Returns whether `room` is this room, or a room of this pool.
+    pub fn covers(&self, room: &Self) -> bool {
         self == room || *self.0 == *room.pool_or_self()
     }
 }

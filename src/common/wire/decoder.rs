@@ -251,16 +251,11 @@ impl Decoder {
     }
 }
 
-/// The part of [`Decoder`] that the other crates use, but that is not public API.
-pub trait DecoderExt: Sized {
+impl Decoder {
     /// Consumes `input` up to the next message or error, for a connection whose protocol is not
     /// known yet. Unlike [`Decoder::next`], it also reports when a too large or too deeply
     /// nested message asks for protocol 2.
-    fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent>;
-}
-
-impl DecoderExt for Decoder {
-    fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
+    pub fn next_event(&mut self, input: &mut &[u8]) -> Option<WireEvent> {
         loop {
             let ended = self.deep.take_if(|deep| deep.has_found() || deep.has_ended());
             if let Some(deep) = ended.filter(|deep| deep.has_found()) {

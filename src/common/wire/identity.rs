@@ -44,8 +44,8 @@ pub struct Identify {
     pub has_direct_links: bool,
     /// Whether the client wants WAIT while its WELCOME is delayed.
     pub wants_progress: bool,
-    /// How long the client wants to stay a member while it is silent; 0 for the default. This field
-    /// is not signed, so that an older service can still verify the proof.
+    /// How long the client wants to stay a member while it is silent; 0 for the default. The proof
+    /// does not cover this field.
     pub grace_ms: u16,
     proof: Signature,
 }

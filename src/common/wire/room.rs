@@ -213,8 +213,7 @@ impl RoomUpdate {
 }
 
 pub fn done_line(id: u64, result: Result<u64, RoomError>) -> Vec<u8> {
-    // Send `Forbidden` as `not_host` with a flag, because an older client would treat an unknown
-    // reason as temporary.
+    // On the wire, `Forbidden` is `not_host` with a flag.
     let forbidden = result == Err(RoomError::Forbidden);
     let result = if forbidden { Err(RoomError::NotHost) } else { result };
     let (version, why) = (result.ok().filter(|it| *it > 0), result.err().map(RoomError::as_str));

@@ -93,10 +93,7 @@ mod tests {
     use super::*;
     use crate::{
         base::limits::MESSAGE_BYTES_MAX,
-        wire::{
-            Decoder, Dialect,
-            decoder::{DecoderExt as _, WireEvent},
-        },
+        wire::{Decoder, Dialect, decoder::WireEvent},
     };
 
     /// Decodes a message in packets of this size, and returns the errors for a protocol 2 client.

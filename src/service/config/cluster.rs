@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
 use super::{Config, ConfigError, Origin, Setting, ValueError, raw::RawConfig};
 use crate::{
-    base::ids::{InstanceId, InstanceIdExt as _},
+    base::ids::InstanceId,
     cluster::{
         node::bootstrap::Bootstrap,
         rpc::transport::NodeName,

@@ -4,10 +4,7 @@ use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf
 
 use super::ValueError;
 use crate::{
-    base::{
-        ids::{ChainName, InstanceId},
-        seats::ChainNameExt as _,
-    },
+    base::ids::{ChainName, InstanceId},
     ops::http::{HttpAddr, access::Open},
     storage::ClusterId,
     telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},

@@ -7,10 +7,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::{ChainKind, Registry, Serial, UnlinkedReason, index::path::Chain};
-use crate::base::{
-    ids::{ChainName, Part},
-    seats::ChainNameExt as _,
-};
+use crate::base::ids::{ChainName, Part};
 
 /// The totals of the largest chains, and the sum over all other chains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -7,12 +7,9 @@ use super::{
     IssuerSeed, JoinPolicy, LinkSignal, MemberAction, MemberCommand, OperatorCommand, PathReport,
     Policy, Rules, SecretHash, Serial, SignIn,
 };
-use crate::base::{
-    ids::{
-        ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId,
-        RepairId, SessionId, Source, TailAddr, Timestamp,
-    },
-    seats::ChainNameExt as _,
+use crate::base::ids::{
+    ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
+    SessionId, Source, TailAddr, Timestamp,
 };
 
 /// The commands of one Raft log entry, which are applied together and in order.

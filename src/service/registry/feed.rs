@@ -8,7 +8,7 @@ use super::{
     Account, Attributes, DepartureReason, Grants, Image, MemberChange, Record, Registry, Room,
     RoomChange, Serial,
 };
-use crate::base::{ids::ChainName, keys::MemberKey, seats::ChainNameExt as _};
+use crate::base::{ids::ChainName, keys::MemberKey};
 
 /// The chains that a watch or a permission covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -5,7 +5,7 @@ use super::{
     ChainKind, ConnectionState, Index, ProbeState, Record, Registry, Rules, Serial, Side,
     UnlinkedReason, index::sockets::Sockets,
 };
-use crate::base::{ids::Part, seats::ChainNameExt as _};
+use crate::base::ids::Part;
 
 /// A violated invariant. It indicates a damaged image, or a bug in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

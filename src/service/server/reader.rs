@@ -3,10 +3,7 @@
 use std::{future::poll_fn, io};
 
 use super::{Protocol, connection::Connection, stream::ClientStream};
-use crate::wire::{
-    Decoder, Object, WireError,
-    decoder::{DecoderExt as _, WireEvent},
-};
+use crate::wire::{Decoder, Object, WireError, decoder::WireEvent};
 
 /// A decoder and the received bytes that it has not consumed yet.
 pub(super) struct RequestReader {

@@ -9,7 +9,6 @@ use crate::{
     base::{
         ids::{ChainName, PeerId, SessionId, Source},
         runtime,
-        seats::ChainNameExt as _,
     },
     registry::{Command, Message, Profile, SecretHash, SignIn},
     wire::{

@@ -16,7 +16,6 @@ use crate::{
     base::{
         ids::{ChainName, HistoryId},
         mutex,
-        seats::ChainNameExt as _,
     },
     registry::{ApplyOutcome, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
 };

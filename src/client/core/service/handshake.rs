@@ -13,10 +13,7 @@ use crate::{
     },
     wire::{
         AddressPolicy, allow,
-        v2::{
-            Code,
-            client::{CodeExt as _, highest_seq},
-        },
+        v2::{Code, client::highest_seq},
     },
 };
 
@@ -26,8 +23,8 @@ const SEQ_RETRIES_MAX: u32 = 3;
 /// Keeps the raised `seq` ahead of the reconnects of an earlier program that is still running.
 const SEQ_MARGIN: u64 = 1000;
 
-/// Minimum backoff before a rejected address is announced again.
-const BAD_ADDRESS_BACKOFF: Duration = Duration::from_secs(1);
+/// Minimum backoff before a new socket is announced.
+const ADDRESS_TAKEN_BACKOFF: Duration = Duration::from_secs(1);
 
 /// How often a node that has been in its chain tries an access token that was refused.
 const ACCESS_BACKOFF: Duration = Duration::from_secs(10);
@@ -152,21 +149,10 @@ impl ServiceClient {
     }
 
     /// Handles an ERROR. `retry_after` is set if the service considers it temporary.
-    pub(super) fn handle_error(&mut self, mut trouble: Trouble, mut retry_after: Option<Duration>) {
+    pub(super) fn handle_error(&mut self, trouble: Trouble, mut retry_after: Option<Duration>) {
         let session = &mut self.session;
         match Code::parse(&trouble.code) {
             Some(Code::NotReady) if self.failover.has_untried() => return self.fail_over(trouble),
-            // STUN may still answer, or the address has changed since it did.
-            Some(Code::BadAddress) if !session.announced_confirmed || session.was_established => {
-                if !session.announced_confirmed {
-                    trouble.text += "; no STUN server has answered yet: UDP may be blocked \
-                                     (usually port 3478), or the service has STUN off (then name a \
-                                     server with ?udp=)";
-                }
-                session.awaits_address = true;
-                self.discover_at = self.now;
-                retry_after = Some(BAD_ADDRESS_BACKOFF);
-            }
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.
             Some(Code::AddressTaken) => {
@@ -176,7 +162,7 @@ impl ServiceClient {
                     && self.sides[part].stun.is_confirmed()
                 {
                     self.act(Action::Rebind(part));
-                    retry_after = Some(BAD_ADDRESS_BACKOFF);
+                    retry_after = Some(ADDRESS_TAKEN_BACKOFF);
                 }
             }
             // The clock went back since the last run. After a WELCOME the error is final, or two

@@ -14,7 +14,6 @@ use crate::{
         ids::{ChainName, Part, PartExt as _},
         log::{debug, info},
         sanitise::plain,
-        seats::ChainNameExt as _,
     },
     client::{
         core::{action::ConnectionId, channel::LinkRequest},
@@ -63,10 +62,6 @@ pub(super) struct ClientSession {
     pub(super) servers: Vec<HostPort>,
     /// The STUN servers that it has advertised.
     pub(super) reflectors: Vec<HostPort>,
-    /// Whether STUN had confirmed the sockets of the last CONNECT.
-    pub(super) announced_confirmed: bool,
-    /// Whether the service has rejected those sockets, so that new ones are worth a retry at once.
-    pub(super) awaits_address: bool,
     /// Sent in every CONNECT.
     pub(super) credentials: Credentials,
     /// The sequence number of the last CONNECT. It starts at the Unix time in milliseconds, so a
@@ -112,8 +107,6 @@ impl ClientSession {
             instance: None,
             servers: Vec::new(),
             reflectors: Vec::new(),
-            announced_confirmed: false,
-            awaits_address: false,
             seq_retries: 0,
             round_trip: RoundTripEstimate::default(),
             credentials,
@@ -130,14 +123,7 @@ impl ClientSession {
     }
 
     /// Returns the next CONNECT, which asks for a relay for the `relayed` sides.
-    pub(super) fn connect(
-        &mut self,
-        sockets: [SocketAddr; 2],
-        is_confirmed: bool,
-        relayed: &[&'static str],
-    ) -> String {
-        self.announced_confirmed = is_confirmed;
-        self.awaits_address = false;
+    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], relayed: &[&'static str]) -> String {
         self.seq += 1;
         NodeRequest::connect(sockets, self.seq, relayed, &self.credentials).encode()
     }
@@ -413,11 +399,6 @@ impl ServiceClient {
             let text = format!("{} has stopped responding", self.url.chain);
             self.abort_connection(Trouble::new(text));
         }
-        let is_confirmed = self.is_address_confirmed();
-        if self.session.awaits_address && is_confirmed && self.announced != Some(sockets) {
-            self.connector.skip_backoff();
-        }
-
         if self.connector.is_ready(now) {
             return self.connect(sockets);
         }
@@ -426,7 +407,7 @@ impl ServiceClient {
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let connect = self.session.connect(sockets, is_confirmed, &[]);
+            let connect = self.session.connect(sockets, &[]);
             let request = self.with_identify(connect);
             self.send_request(request);
         }

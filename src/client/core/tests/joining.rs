@@ -10,7 +10,6 @@ use crate::{
 pub(super) const HELLO: &str = r#"{"msg":"HELLO","v":2,"ping":3600}"#;
 /// Stands for a WELCOME with a certificate of the node's keys.
 pub(super) const WELCOME: &str = "WELCOME";
-const BAD_ADDRESS: &str = r#"{"msg":"ERROR","code":"BAD_ADDRESS","retry":false,"text":"no"}"#;
 const STALE_SEQ: &str =
     r#"{"msg":"ERROR","code":"TAKEN_OVER","retry":false,"text":"the last seq was 5000; go on"}"#;
 
@@ -234,8 +233,8 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
     let mut node = Newcomer::start(instance(1, 5000));
     assert!(node.connections[0].1.contains("10.0.0.2"));
     let hello = r#"{"msg":"HELLO","servers":["127.0.0.1:8081"],"udp":["172.16.0.1:5000"]}"#;
-    node.accept(1, Alternatives::None, &[hello, BAD_ADDRESS]);
-    assert!(node.connections[1].1.contains("203.0.113.5"), "without backoff");
+    node.accept(1, Alternatives::None, &[hello, WELCOME]);
+    assert_eq!(node.core.service.announced().unwrap()[0].ip().to_string(), "203.0.113.5");
     assert_eq!(node.core.service.advertised()[1], [HostPort::of(instance(1, 5000))]);
     assert!(node.core.service.advertised()[0].is_empty());
 }
@@ -268,19 +267,6 @@ fn a_node_does_not_link_with_a_plain_json_client() {
     node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
     assert_eq!(node.core.status().tail, Neighbour::Missing);
     assert!(matches!(&node.troubles[..], [only] if only.contains("plain JSON client")));
-}
-
-#[test]
-fn bad_address_is_final_only_for_a_confirmed_address() {
-    let mut node = Newcomer::start(instance(9, 9));
-    for attempt in 1..5 {
-        assert_eq!(node.wait(10_000), attempt);
-        node.accept(1, Alternatives::None, &[HELLO, BAD_ADDRESS]);
-    }
-    assert!(matches!(&node.troubles[..], [only] if only.contains("UDP may be blocked")));
-    let mut node = Newcomer::new();
-    node.accept(1, Alternatives::None, &[HELLO, BAD_ADDRESS]);
-    assert!(!node.core.is_running());
 }
 
 #[test]

@@ -288,14 +288,9 @@ pub(crate) fn strings<'a>(object: &'a Object, key: &str) -> &'a [String] {
     if let Some(Value::Texts(texts)) = object.get(key) { texts } else { &[] }
 }
 
-/// The part of [`Code`] that the other crates use, but that is not public API.
-pub trait CodeExt: Sized {
+impl Code {
     /// Parses the `code` of an ERROR. Returns `None` for a code that this enum lacks.
-    fn parse(code: &str) -> Option<Self>;
-}
-
-impl CodeExt for Code {
-    fn parse(code: &str) -> Option<Self> {
+    pub fn parse(code: &str) -> Option<Self> {
         Self::deserialize(StrDeserializer::<serde::de::value::Error>::new(code)).ok()
     }
 }

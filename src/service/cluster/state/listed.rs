@@ -8,10 +8,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use crate::base::{
-    ids::{InstanceId, InstanceIdExt as _},
-    mutex,
-};
+use crate::base::{ids::InstanceId, mutex};
 
 /// The listed addresses that have not been dropped, by the id in the list.
 #[derive(Debug, Default)]

@@ -24,7 +24,7 @@ use super::{
     slots::{ConnectionSlot, Slots},
 };
 use crate::{
-    base::{clock, ids::InstanceIdExt as _, log, mutex},
+    base::{clock, log, mutex},
     cluster::{
         handshake::handshaker::VerifiedPeer,
         rpc::{

@@ -17,7 +17,7 @@ use tokio_rustls::rustls::{
     server::ParsedCertificate,
 };
 
-use crate::{base::ids::InstanceIdExt as _, cluster::rpc::transport::NodeName};
+use crate::cluster::rpc::transport::NodeName;
 
 /// Returns whether a certificate, already known to be of our CA, authenticates `name`.
 pub(super) fn is_of(certificate: &CertificateDer<'_>, name: NodeName) -> bool {

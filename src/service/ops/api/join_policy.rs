@@ -25,10 +25,7 @@ pub struct JoinPolicyRequest {
     /// Current clients stay. For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_encryption: Option<bool>,
-    /// Whether the chain is in strict mode: only clients with keys may join, and they refuse every
-    /// unsigned message, and every addressed message that is not encrypted to its recipient. This
-    /// excludes legacy clients and clients that do not encrypt. Current clients stay as they are
-    /// until they reconnect. For a new policy the default is false.
+    /// The same as `require_encryption`, because every node signs and seals its messages.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub strict: Option<bool>,
 }
@@ -84,7 +81,7 @@ pub struct JoinPolicyReport {
     /// Whether only clients that encrypt their links may join.
     #[serde(default)]
     pub require_encryption: bool,
-    /// Whether the chain is in strict mode, so that only clients with keys may join.
+    /// Like `require_encryption`, this excludes legacy clients.
     #[serde(default)]
     pub strict: bool,
 }

@@ -18,7 +18,7 @@ pub struct StatusReport {
     /// followers that are catching up; absent if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-    /// The use of the relay; absent before server 0.6.0.
+    /// The use of the relay.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub relay: Option<RelayReport>,
 }

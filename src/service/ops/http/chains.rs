@@ -15,7 +15,6 @@ use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _, Socket, Timestamp},
         limits::VIEW_ITEMS_MAX,
-        seats::ChainNameExt as _,
     },
     ops::api::{
         BanReport, Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport,

@@ -18,10 +18,7 @@ use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _},
         limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
-        log,
-        room::ExpulsionExt as _,
-        runtime,
-        seats::ChainNameExt as _,
+        log, runtime,
     },
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},

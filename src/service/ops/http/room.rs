@@ -23,9 +23,7 @@ use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _},
         limits::{BANS_MAX, ROOM_STATE_BYTES_MAX, USER_BYTES_MAX, VIEW_ITEMS_MAX},
-        room::ExpulsionExt as _,
         runtime,
-        seats::ChainNameExt as _,
     },
     ops::api::{
         ApiMessage, BanReport, BanRequest, MemberGrants, OneRoom, RoomMember, RoomPage,

@@ -5,10 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::{
-    base::{ids::ChainName, seats::ChainNameExt as _},
-    registry::Room,
-};
+use crate::{base::ids::ChainName, registry::Room};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::registry) struct Pools {

@@ -3,7 +3,7 @@
 //! and is open to all.
 
 use crate::{
-    base::{ids::ChainName, limits::TERMS_MAX, seats::ChainNameExt as _},
+    base::{ids::ChainName, limits::TERMS_MAX},
     registry::{JoinPolicy, Record, Refusal, Registry, SignIn},
 };
 

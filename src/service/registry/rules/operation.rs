@@ -1,7 +1,7 @@
 //! Decides and executes an operator's operations on a chain (rule 42).
 
 use crate::{
-    base::{ids::ChainName, limits::TERMS_MAX, seats::ChainNameExt as _},
+    base::{ids::ChainName, limits::TERMS_MAX},
     registry::{
         Command, JoinPolicy, OperationOutcome, OperationRefusal, OperatorAction, OperatorCommand,
         PolicyFields, Registry, Serial,

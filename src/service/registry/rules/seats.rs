@@ -4,7 +4,7 @@
 //! by CONNECT or by answering a probe, so it holds a seat until a newcomer displaces it.
 
 use crate::{
-    base::{ids::ChainName, limits::REMOVALS_MAX, room::Expulsion, seats::ChainNameExt as _},
+    base::{ids::ChainName, limits::REMOVALS_MAX, room::Expulsion},
     registry::{MatchOutcome, Registry, Removal, RoomNotice, Serial},
 };
 

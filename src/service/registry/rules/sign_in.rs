@@ -11,10 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
-    base::{
-        ids::{ChainName, Part, SessionId, Source, Timestamp},
-        seats::ChainNameExt as _,
-    },
+    base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
         Account, AfterSend, Attributes, BoundKeys, Cause, ChainKey, ChainKind, CheckedSignIn,
         Client, CloseReason, ConnectionState, DepartureReason, EventKind, Grace, Grants, LastSent,

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::refusal::{AccessRefusal, BadClaim};
 use crate::{
-    base::{ids::ChainName, limits::USER_BYTES_MAX, sanitise::plain, seats::ChainNameExt as _},
+    base::{ids::ChainName, limits::USER_BYTES_MAX, sanitise::plain},
     registry::{ChainScope, Grants, TokenAccess},
 };
 

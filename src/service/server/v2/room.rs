@@ -5,7 +5,7 @@ use crate::{
     base::{
         clock,
         limits::{ROOM_MESSAGE_RATE, ROOM_STATE_BYTES_MAX},
-        room::{MemberAction, MemberActionExt as _, RoomError, StateBytes},
+        room::{MemberAction, RoomError, StateBytes},
     },
     net::ratelimit::TokenBucket,
     registry::{Command, MemberCommand},

@@ -39,7 +39,7 @@ use super::{
     real_disk::RealDisk,
 };
 use crate::base::{
-    ids::{ClusterId, InstanceId, InstanceIdExt as _, StoreId},
+    ids::{ClusterId, InstanceId, StoreId},
     runtime,
 };
 

@@ -37,7 +37,6 @@ class MembersError(ConnectionError):
     """The members or the host are not known. `reason` is one of:
 
     - "disabled": the service's operator has switched the member list off.
-    - "unsupported": the service is too old.
     - "unavailable": the service has not answered for 15 seconds.
     """
 
@@ -57,7 +56,6 @@ class RoomError(Exception):
     - "full": the service has reached its limit on the stored data of rooms.
     - "busy": changes are arriving faster than the service's rate limit allows.
     - "disabled": the service's operator has switched this feature off.
-    - "unsupported": the service is too old.
     - "unavailable": the service could not be reached for 15 seconds.
     - "unconfirmed": the service has not confirmed the change, which may have taken effect.
 

@@ -43,9 +43,9 @@ impl StateCopy {
         }
     }
 
-    /// Returns the state, once a page that was to have it has ended. An older service sends none.
+    /// Returns the state, once a page that was to have it has ended.
     pub(super) fn get(&self) -> Result<RoomState, RoomError> {
-        self.known.clone().unwrap_or(Err(RoomError::Unsupported))
+        self.known.clone().unwrap_or(Err(RoomError::Unavailable))
     }
 
     /// Returns the state if the application has yet to be told of it.

@@ -14,7 +14,7 @@ use crate::{
     base::{
         clock::Instant,
         limits::ROOM_MESSAGE_RATE,
-        room::{MemberAction, MemberActionExt as _, RoomError},
+        room::{MemberAction, RoomError},
     },
     client::{
         core::action::{Action, RoomCallId},
