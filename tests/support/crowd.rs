@@ -419,7 +419,7 @@ impl<'a> Crowd<'a> {
     }
 
     /// Joins one last client, which gives the waiting tip its later neighbour.
-    fn last(&self) -> (Member, Talk<'a>) {
+    pub fn last(&self) -> (Member, Talk<'a>) {
         let member = self.newcomer();
         self.history.announce(member);
         eventually("the last client is told of the one before", || {

@@ -264,6 +264,8 @@ fn joins_form_one_consistent_chain_while_instances_are_killed() {
     ];
     let (joined, enough) = (AtomicUsize::new(0), AtomicBool::new(false));
     let (began, mut kills) = (clock::now(), 0);
+    // The plain JSON tip stays connected until the final check is over.
+    let mut tip = None;
     thread::scope(|scope| {
         let _alarm = Alarm(&door);
         for chain in &chains {
@@ -291,12 +293,16 @@ fn joins_form_one_consistent_chain_while_instances_are_killed() {
             eventually("all others are told", || {
                 (chain.active.load(Ordering::SeqCst) <= 1).then_some(())
             });
-            chain.join(crowd.newcomer(), true);
+            match chain.kind {
+                Kind::PlainJson => tip = Some(crowd.last()),
+                Kind::Protocol2 => chain.join(crowd.newcomer(), true),
+            }
         }
     });
     let seconds = (clock::now() - began).as_secs_f64();
     let joined = joined.into_inner();
     println!("{joined} joins and {kills} kills in {seconds:.0} s");
     chains.iter().for_each(|chain| chain.assert_all_is_as_told(&crowd));
+    drop(tip);
     cluster.assert_equal_registries();
 }
