@@ -71,7 +71,8 @@ properties! {
     clients_with_keys_beside_others: 500, |seed| assert_agrees(seed, KEYS);
     clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, PROTOCOL_2_MIXES);
     legacy_clients_under_the_newest_rules: 3_000, |seed| assert_newest_agrees(seed, LEGACY_MIXES);
-    mixed_rooms_under_the_newest_rules: 3_000, |seed| assert_agrees(seed, upgraded_from_13(seed, PROTOCOL_2_MIXES));
+    mixed_rooms_under_the_newest_rules: 3_000,
+        |seed| assert_agrees(seed, upgraded_from_13(seed, PROTOCOL_2_MIXES));
     rooms_with_tokens_removals_and_state: 1_000, |seed| rooms::assert_agrees(seed, Rules::V7);
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);

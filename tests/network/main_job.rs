@@ -1,5 +1,5 @@
-//! The main job: three instances under one DNS name serve netcat, the plain JSON example, Python and
-//! Node.js, through a killed leader and a restart of all. All clients use the default room.
+//! The main job: three instances under one DNS name serve netcat, the plain JSON example, Python
+//! and Node.js, through a killed leader and a restart of all. All clients use the default room.
 
 use crate::{
     hosted::{Hosted, INSTANCES},

@@ -1,5 +1,5 @@
-//! The binary opens and serves what each release stored. `src/service/storage/tests/fixtures.rs` and
-//! `tests/service/backup.rs` check the contents record by record; `legacy.rs` has the data
+//! The binary opens and serves what each release stored. `src/service/storage/tests/fixtures.rs`
+//! and `tests/service/backup.rs` check the contents record by record; `legacy.rs` has the data
 //! directories of 0.2.0.
 
 use std::{

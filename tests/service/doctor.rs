@@ -81,7 +81,7 @@ fn a_healthy_service_passes_and_its_members_notice_nothing() {
 
     let url = url(&service, "127.0.0.1:{}");
     Report::of(&[&url], 0)
-        .has("instance", "ok", "offers ICE")
+        .has("instance", "ok", "protocol 2, round trip")
         .has("join", "ok", "ready")
         .has("stun", "ok", "sees this host as 127.0.0.1:")
         .has("nat", "ok", "no NAT")

@@ -7,8 +7,7 @@ use crate::modules::sources;
 /// Names that several modules declare: how many do, and why that confuses no reader. The list may
 /// only shrink.
 const TWICE: &[(&str, usize, &str)] = &[
-    ("Chain", 2, "a chain, as its clients have it and as the registry does"),
-    ("Event", 3, "what happened: to a node, in the registry, and in a session"),
+    ("Event", 2, "what happened: in the registry, and in a session"),
     ("Inner", 4, "an idiom: the part behind an Arc"),
     ("Instance", 2, "an instance that runs, and its record"),
     ("Member", 2, "of a chain, as its nodes see it, and of a cluster: both are public"),

@@ -147,9 +147,8 @@ impl Credentials {
 pub struct WelcomeIdentity {
     pub issuer: IssuerKey,
     pub certificate: MemberCertificate,
-    pub is_strict: bool,
-    /// Whether the service has agreed to keep the client as a member while it is absent, for the
-    /// time that IDENTIFY asked for.
+    /// Whether the service keeps the client as a member while it is absent, for the time that
+    /// IDENTIFY asked for.
     pub has_grace: bool,
 }
 
@@ -159,7 +158,6 @@ impl WelcomeIdentity {
         Some(Self {
             issuer: IssuerKey(bytes_in(welcome, "issuer")?),
             certificate: certificate_in(welcome)?,
-            is_strict: welcome.truth("strict")?,
             has_grace: welcome.truth("grace").unwrap_or_default(),
         })
     }
@@ -172,6 +170,7 @@ impl WelcomeIdentity {
             welcome: &'a ServerMessage<'a>,
             issuer: String,
             certificate: String,
+            /// Without it, a node of 0.7.0 would accept unsigned messages.
             strict: bool,
             #[serde(skip_serializing_if = "std::ops::Not::not")]
             grace: bool,
@@ -181,7 +180,7 @@ impl WelcomeIdentity {
             welcome,
             issuer,
             certificate,
-            strict: self.is_strict,
+            strict: true,
             grace: self.has_grace,
         })
         .into()

@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Section};
 use crate::base::ids::ChainName;
 
 /// Which of a room's two chains. Operators see them in this order.
@@ -30,17 +29,5 @@ pub(super) struct ChainKey {
 impl ChainKey {
     pub(super) fn new(room: &ChainName, kind: ChainKind) -> Self {
         Self { room: room.clone(), kind }
-    }
-}
-
-impl Client {
-    pub(super) fn chain_key(&self) -> ChainKey {
-        ChainKey::new(&self.chain, self.kind)
-    }
-}
-
-impl Section {
-    pub(super) fn chain_key(&self) -> ChainKey {
-        ChainKey::new(&self.chain, self.kind)
     }
 }

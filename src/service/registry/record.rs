@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Account, Attributes, Cause, ChainKind, IssuerSeed, JoinPolicy, LinkedBy, Policy, ReplacedNode,
-    Room, Rules, Serial, Table,
+    Account, Attributes, Cause, ChainKey, ChainKind, IssuerSeed, JoinPolicy, LinkedBy, Policy,
+    ReplacedNode, Room, Rules, Serial, Table,
     policy::{HOLD_DOWN_MS, SHORT_LINK_MS},
 };
 use crate::base::{
@@ -246,6 +246,12 @@ pub struct Section {
     pub cut: Option<Cut>,
 }
 
+impl Section {
+    pub(super) fn chain_key(&self) -> ChainKey {
+        ChainKey::new(&self.chain, self.kind)
+    }
+}
+
 /// Why a run is cut off.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cut {
@@ -354,6 +360,10 @@ impl Record {
 }
 
 impl Client {
+    pub(super) fn chain_key(&self) -> ChainKey {
+        ChainKey::new(&self.chain, self.kind)
+    }
+
     /// Returns the state of the given socket.
     pub fn side(&self, part: Part) -> &Side {
         match part {

@@ -50,9 +50,7 @@ impl Certifier {
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
         let (node, resumed) = (member.to_string(), *is_resumed);
         let welcome = ServerMessage::Welcome { node, chain: &chain.0, resumed };
-        // A node of 0.7.0 accepts unsigned messages unless WELCOME says `strict`.
-        let identity =
-            WelcomeIdentity { issuer: IssuerKey(key), certificate, is_strict: true, has_grace };
+        let identity = WelcomeIdentity { issuer: IssuerKey(key), certificate, has_grace };
         Some(identity.encode_in(&welcome))
     }
 

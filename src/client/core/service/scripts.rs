@@ -1,4 +1,4 @@
-//! A node's dealings with its service, as scripts that a person can read: `src/client/testscripts/`.
+//! A node and its service, as scripts that a person can read: `src/client/testscripts/`.
 //!
 //! - `join URL` begins a node with two sockets on loopback.
 //! - `reached`, `distrusted WHY`, `said TEXT`, `welcomed`, `closed` and `failed WHY` are what

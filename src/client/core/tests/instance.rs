@@ -8,7 +8,7 @@ use std::{
 
 use emnetchain_service::{
     RelayClient, SimulatedInstance,
-    registry::{Registry, Rules, Serial, UnlinkedReason},
+    registry::{Registry, Serial, UnlinkedReason},
     server::Protocol,
 };
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(super) struct Instance {
 
 impl Instance {
     fn start(has_relay: bool) -> Self {
-        let server = SimulatedInstance::new((SERVICE, 8081).into(), Rules::NEWEST, has_relay);
+        let server = SimulatedInstance::new((SERVICE, 8081).into(), has_relay);
         Self { server, open: BTreeMap::new(), accepted: 0, backup: None, false_reports: None }
     }
 

@@ -107,7 +107,7 @@ impl Cluster {
 
     /// Describes rules that are too old to serve under, and that this instance may not upgrade yet;
     /// `None` otherwise. Members that do not support the newer rules exit at the upgrade, so the
-    /// others must be a quorum. Every member that is reached has shown its support in the handshake.
+    /// others must be a quorum. Each reached member has shown its support in the handshake.
     pub(crate) fn blocked_upgrade_reason(&self) -> Option<String> {
         let in_force = self.view().read(Registry::rules);
         let membership = self.raft.metrics().borrow_watched().membership_config.clone();

@@ -62,12 +62,12 @@ pub struct SimulatedInstance {
 
 impl SimulatedInstance {
     /// Starts an instance with an empty registry, and seeds this thread's random numbers.
-    pub fn new(address: SocketAddr, rules: Rules, has_relay: bool) -> Self {
+    pub fn new(address: SocketAddr, has_relay: bool) -> Self {
         runtime::follow_seed(0);
         let mut registry = Registry::default();
         let issuer = Command::SetIssuer(IssuerSeed::new([9; 32]));
         let start = Command::Start { instance: INSTANCE, incarnation: Incarnation(1) };
-        for command in [start, Command::Raise { rules }, issuer] {
+        for command in [start, Command::Raise { rules: Rules::NEWEST }, issuer] {
             apply_at_start(&mut registry, command);
         }
         Self::start(address, Incarnation(1), Arc::new(Mutex::new(registry)), has_relay)

@@ -63,8 +63,7 @@ pub(super) fn welcome_line((id, keys, chain): (u64, PublicKeys, &str)) -> String
     let issuer = IssuerKey(pair.public_key().as_ref().try_into().unwrap());
     let certificate = MemberCertificate::issue(&pair, chain, MemberId::from_raw(id), keys, 9000);
     let welcome = ServerMessage::Welcome { node: "n1".into(), chain: "", resumed: false };
-    let line = WelcomeIdentity { issuer, certificate, is_strict: true, has_grace: false }
-        .encode_in(&welcome);
+    let line = WelcomeIdentity { issuer, certificate, has_grace: false }.encode_in(&welcome);
     String::from_utf8(line).unwrap()
 }
 
