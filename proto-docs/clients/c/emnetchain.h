@@ -152,6 +152,7 @@ enum emnet_event_kind
     //   secret file.
     // - "CHAIN_DROPPED": the service's operator has emptied the room.
     // - "BAD_ADDRESS": the service refuses this node's address.
+    // - "IDENTITY_REQUIRED": the service needs a newer version of this library.
     // - "BAD_MESSAGE", "TOO_LARGE": the service rejects the URL or an option.
     //
     // The error that other languages call "CRASHED" is EMNET_INTERNAL.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainKind, Registry, Serial, UnlinkedReason, index::path::Chain};
+use super::{ChainKind, Registry, Serial, UnlinkedReason};
 use crate::base::ids::{ChainName, Part};
 
 /// The totals of the largest chains, and the sum over all other chains.
@@ -112,12 +112,12 @@ impl Registry {
 
     /// Returns the number of clients of a room, including those that are cut off.
     pub fn clients_of(&self, chain: &ChainName) -> u64 {
-        self.index.chains.of_room(chain).map(Chain::len).sum()
+        self.index.chains.of_room(chain).map(|it| it.len()).sum()
     }
 
     /// Returns the number of gaps in a room.
     pub(crate) fn broken_links_of(&self, chain: &ChainName) -> u64 {
-        self.index.chains.of_room(chain).map(Chain::gaps).sum()
+        self.index.chains.of_room(chain).map(|it| it.gaps()).sum()
     }
 
     /// Counts encrypted links, in constant time.
