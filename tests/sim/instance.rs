@@ -249,14 +249,9 @@ impl Instance {
         let outbox = Arc::new(Outbox::new(self.id, metrics.clone()));
         let (_, options) = watch::channel(ServerOptions::default());
         let (phase, phases) = watch::channel(Phase::Serving);
-        let reports = commands.clone();
-        let doors = SessionFactory::new(
-            commands.clone(),
-            Arc::clone(&outbox),
-            options,
-            metrics.clone(),
-            phases,
-        );
+        let (reports, sessions) = (commands.clone(), Arc::clone(&outbox));
+        let doors =
+            SessionFactory::new(commands.clone(), sessions, options, metrics.clone(), phases);
         let witness = Witness::new((self.id, boot), planted, oracle, outbox, reports, said);
         let process = Process {
             id: self.id,

@@ -852,18 +852,13 @@ impl Model {
         });
         self.number_link(ends.collect()); // rule 21
         let place = self.effects.len();
-        let is_v2 = |by: &Asker| match by {
-            Asker::Client(name, _) => self.client(*name).v2.is_some(),
-            Asker::Stranger(..) => false,
-        };
-        let v2 = [&a.by, &b.by].map(is_v2);
+        let v2 = [&a.by, &b.by].map(|by| self.is_v2(by));
         if offered.is_none() && v2 == [false; 2] {
             self.pairs.push((place, place + 1));
         }
         for (one, other) in told {
             match offered {
-                _ if matches!(one.by, Asker::Client(name, _) if self.client(name).v2.is_some()) => {
-                }
+                _ if self.is_v2(&one.by) => {}
                 Some(name) if name == one.name => {
                     self.release_if_done(one.session, CloseReason::Answered)
                 }
@@ -872,6 +867,10 @@ impl Model {
                 }
             }
         }
+    }
+
+    fn is_v2(&self, by: &Asker) -> bool {
+        matches!(by, Asker::Client(name, _) if self.client(*name).v2.is_some())
     }
 
     /// Whether a client's socket never had a partner.

@@ -14,7 +14,7 @@
 //! the response, is the sender's client listeners.
 //!
 //! This module checks only the syntax.
-//! [`Handshaker`](crate::cluster::handshake::handshaker::Handshaker) decides whether to accept the
+//! `Handshaker` decides whether to accept the
 //! peer.
 
 use std::io;

@@ -1,8 +1,8 @@
 //! RPC between instances, over any [`Transport`](transport::Transport).
 //!
 //! A [`Link`] is the client: one pipelined connection to one member, opened on demand and reopened
-//! after a failure. [`Service`] is the server. A connection starts with the handshake in [`hello`],
-//! and [`snapshot`] streams a snapshot.
+//! after a failure. [`super::service`] is the server. A connection starts with the handshake in
+//! [`hello`], and [`snapshot`] streams a snapshot.
 //!
 //! A missing response means that the outcome is unknown. That is safe because raft retries and
 //! proposals are numbered.

@@ -64,7 +64,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 pub trait Transport: Send + Sync + 'static {
     /// Opens a connection to `target`, authenticated as far as the transport can (with TLS, by its
     /// certificate). The [`hello`](super::hello) handshake follows, through the
-    /// [`Handshaker`](crate::cluster::handshake::handshaker::Handshaker) on this side and
+    /// `Handshaker` on this side and
     /// [`Service::serve`](crate::cluster::service::Service::serve) on the other.
     ///
     /// The implementation bounds the time that this takes.

@@ -70,7 +70,7 @@ impl LogClock {
     }
 
     /// Samples the monotonic clock. Call this at each tick of the instance's
-    /// [`Ticker`](super::ticker::Ticker).
+    /// `Ticker`.
     pub fn look(&self) {
         let now = clock::now();
         let mut state = self.state();

@@ -206,9 +206,7 @@ impl Audience {
         has_unmet: bool,
         view: &NodeView,
     ) -> Option<LocalTime> {
-        if view.id.is_none() {
-            return None;
-        }
+        view.id?;
         let seems_alone = self.links == Sides([SideMode::End; 2]);
         let is_waiting = view.has_side(SideMode::Waiting);
         let is_broken = view.has_side(SideMode::Broken);
