@@ -67,6 +67,18 @@ fn start_example(hosted: &mut Hosted, site: u8) -> Terminal {
     example
 }
 
+/// Has netcat ping an example from this UDP port. The example would report a silent neighbour, and
+/// the service would then bypass the netcat clients.
+fn ping_head_of(hosted: &Hosted, example: &Terminal, port: u16) -> Terminal {
+    let output = example.output();
+    let head = output.split_once("and the head ").unwrap().1.lines().next().unwrap();
+    let head = head.replace(':', " ");
+    let typed = format!("while echo PING; do sleep 0.5; done | nc -u -p {port} {head}");
+    let pings = open_shell(hosted.net.host(NETCAT_SITE), &hosted.home(1), &typed);
+    example.expect(&format!("head: linked with {}:{port}", hosted.net.ip(NETCAT_SITE)));
+    pings
+}
+
 /// Waits until two examples, given with their sites, are neighbours.
 fn expect_link(hosted: &Hosted, earlier: &(u8, Terminal), later: &(u8, Terminal)) {
     earlier.1.expect(&format!("head: linked with {}:", hosted.net.ip(later.0)));
@@ -108,6 +120,7 @@ fn plain_json_clients_and_nodes_are_served_through_a_killed_leader_and_a_restart
     talk(&ada.1, &dan.1, "at first");
     let first = connect(&hosted, 1222);
     first.expect(&format!(r#""part":"tail","ip":"{}:"#, hosted.net.ip(dan.0)));
+    let _pings = ping_head_of(&hosted, &dan.1, 1223);
     let second = connect(&hosted, 1224);
     second.expect(&told("tail", &socket(1222)));
 
