@@ -86,7 +86,10 @@ impl Cluster {
         if from < rules {
             let written = self.write_with_retry(Command::Raise { rules }).await?;
             self.wait_applied(written.index).await?;
-            log::info!("the cluster has upgraded from rules version {} to {}", from.0, rules.0);
+            // A new cluster passes through here too, but has nothing to report.
+            if self.view().read(|registry| registry.history().is_some()) {
+                log::info!("the cluster has upgraded from rules version {} to {}", from.0, rules.0);
+            }
         }
         Ok(())
     }
