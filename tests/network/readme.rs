@@ -119,7 +119,8 @@ fn the_readmes_first_command_serves_a_node_and_plain_json_clients_in_one_room() 
     let first = open(commands.next().unwrap());
     wait_for_clients(host, 2);
     // The node has joined earlier, but is not the first client's neighbour.
-    open(commands.next().unwrap()).expect(&told("tail", "127.0.0.1:1222"));
+    let at_the_only_instance = commands.next().unwrap().replace(" 8083 ", " 8081 ");
+    open(&at_the_only_instance).expect(&told("tail", "127.0.0.1:1222"));
     first.expect(&told("head", "127.0.0.1:1225"));
     assert!(!first.output().contains(r#""part":"tail""#), "{}", first.output());
 }

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use crate::run::{Scenario, run};
+use crate::{
+    partial::PartialFailure,
+    run::{Scenario, run},
+};
 
 /// A bug that is injected on purpose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,12 +169,18 @@ fn assert_found(planted: Planted, Search { scenario, seed }: Search, property: &
 /// Declares a test for each row: the test's name, the bug, the scenario, the first seed, and the
 /// start of the expected failure message. Alternative messages are separated by " or ".
 macro_rules! found {
-    ($($test:ident $planted:ident $scenario:ident $seed:literal $property:literal)*) => {
+    ($(
+        $test:ident $planted:ident $scenario:ident $(($failure:ident))? $seed:literal
+        $property:literal
+    )*) => {
         /// Every planted bug, with its scenario, its first seed and the failure that it must cause.
         pub(crate) const TABLE: &[(Planted, Search, &str)] = &[
             $((
                 Planted::$planted,
-                Search { scenario: Scenario::$scenario, seed: $seed },
+                Search {
+                    scenario: Scenario::$scenario $((PartialFailure::$failure))?,
+                    seed: $seed,
+                },
                 $property,
             )),*
         ];
@@ -179,7 +188,8 @@ macro_rules! found {
         $(#[test]
         #[ignore = "long"]
         fn $test() {
-            let search = Search { scenario: Scenario::$scenario, seed: $seed };
+            let scenario = Scenario::$scenario $((PartialFailure::$failure))?;
+            let search = Search { scenario, seed: $seed };
             assert_found(Planted::$planted, search, $property);
         })*
     };
@@ -208,7 +218,7 @@ found! {
     heirs_unasked HeirsUnasked HandsOver 0 "transfer: the leadership goes to a voter that is there"
     leader_believed LeaderBelieved Forgotten 0 "overwrite: what was applied is never another entry"
     leader_never_quiet LeaderNeverQuiet LeaderCutOff 0 "L3: a majority that is well answers"
-    leader_never_yields LeaderNeverYields Wild 25 "L3: "
+    leader_never_yields LeaderNeverYields Partial(PortClosed) 0 "L3: "
     lines_underused LinesUnderused ThinLine 0 "catch-up: a working line suffices"
     links_go_back LinksGoBack Wild 1 "P1: the numbers of links rise"
     log_purged_too_early LogPurgedTooEarly Wild 1 "S6: a store opens again after a crash"
