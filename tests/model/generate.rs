@@ -226,7 +226,7 @@ pub(crate) const ICE: Weights = Weights {
 pub(crate) const OUTAGES: Weights =
     Weights { start: 10, tick: 24, policy: 2, joined: 8, ice: true, outages: true, ..CHURN };
 
-/// Clients bind, replace and lose keys, in ordinary chains and in a chain with strict mode.
+/// Clients bind, replace and lose keys, in ordinary chains and in one whose policy is `strict`.
 pub(crate) const KEYS: Weights = Weights { mixed: 16, keys: true, ..OUTAGES };
 
 /// The weights that generate only legacy clients.

@@ -1,12 +1,12 @@
 //! A node and its service, as scripts that a person can read: `src/client/testscripts/`.
 //!
 //! - `join URL` begins a node with two sockets on loopback.
-//! - `reached`, `distrusted WHY`, `said TEXT`, `welcomed`, `closed` and `failed WHY` are what
-//!   becomes of its latest call; `call=N` names another one.
-//! - `wait SECONDS` lets time pass. `leave` is the application's.
-//! - `up PART` and `down PART` are what becomes of the link on that side.
+//! - `reached`, `distrusted WHY`, `said TEXT`, `welcomed`, `closed` and `failed WHY` are events
+//!   on its latest connection; `call=N` names another connection.
+//! - `wait SECONDS` lets time pass. `leave` makes the node leave.
+//! - `up PART` and `down PART` open and close the link on that side.
 //!
-//! The output is what the node does about it. Chance is always the same.
+//! The output is the node's actions. Its random numbers are fixed.
 //! `UPDATE_GOLDENFILES=1 cargo test --lib client::` writes the expected parts again.
 
 use std::error::Error;
@@ -37,7 +37,7 @@ fn every_script_holds() {
 struct Script {
     /// `None` once the node has left or was refused, as the core then stops.
     client: Option<ServiceClient>,
-    /// The latest call.
+    /// The latest connection.
     connection: u64,
     output: String,
 }

@@ -63,9 +63,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 /// Opens connections to other instances.
 pub trait Transport: Send + Sync + 'static {
     /// Opens a connection to `target`, authenticated as far as the transport can (with TLS, by its
-    /// certificate). The [`hello`](super::hello) handshake follows, through the
-    /// `Handshaker` on this side and
-    /// [`Service::serve`](crate::cluster::service::Service::serve) on the other.
+    /// certificate). The [`hello`](super::hello) handshake follows, through the `Handshaker` on
+    /// this side and [`Service::serve`](crate::cluster::service::Service::serve) on the other.
     ///
     /// The implementation bounds the time that this takes.
     fn connect(

@@ -1,6 +1,6 @@
-//! Access control for chains that an operator has created: a token, a size limit, required
-//! encryption and strict mode (rule 22). A chain without a policy is created by its first client
-//! and is open to all.
+//! Access control for chains that an operator has created: a token, a size limit, and the flags
+//! `require_encryption` and `strict`, which exclude plain JSON clients (rule 22). A chain without a
+//! policy is created by its first client and is open to all.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
