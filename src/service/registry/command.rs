@@ -212,9 +212,9 @@ pub enum Command {
     /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
     Operate(Box<OperatorCommand>),
-    /// Increments a counter of the test-only rules version 15.
+    /// Increments a counter of the test-only rules version 16.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "crate::base::codec::Only::<14>")]
+    #[serde(with = "crate::base::codec::Only::<16>")]
     Mark(super::Mark),
 }
 
@@ -280,7 +280,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "test-rules")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(15);
+            return Rules(16);
         }
         if self.chain().is_some_and(|chain| chain.seats().is_some())
             || matches!(self, Self::SignInChecked(it) if it.grants.write)

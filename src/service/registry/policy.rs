@@ -106,6 +106,9 @@ impl Rules {
     pub const V13: Self = Self(13);
     /// Gives the plain JSON clients of a room a chain of their own.
     pub const V14: Self = Self(14);
+    /// Refuses a token that nothing would check, ranks grants above the host, applies a join policy
+    /// to the clients that a room has, and keeps the state that an application has written.
+    pub const V15: Self = Self(15);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }

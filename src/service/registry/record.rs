@@ -218,9 +218,9 @@ pub struct Peer {
     pub address: String,
     /// When the entry expires.
     pub until: Timestamp,
-    /// The rules version that created the entry. Only the test-only version 15 sets it.
+    /// The rules version that created the entry. Only the test-only version 16 sets it.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<15>")]
+    #[serde(with = "codec::Since::<16>")]
     pub made_by: Option<Rules>,
 }
 
@@ -288,9 +288,9 @@ pub struct Meta {
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the test-only rules version 15.
+    /// Counters of the test-only rules version 16.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<15>")]
+    #[serde(with = "codec::Since::<16>")]
     pub marks: super::Marks,
 }
 

@@ -1,4 +1,4 @@
-//! Test builds only: the RPC of the fictitious rules version 15. Once that version is in force,
+//! Test builds only: the RPC of the fictitious rules version 16. Once that version is in force,
 //! every instance periodically has the leader write a mark, using a request that older versions
 //! lack.
 
@@ -39,7 +39,7 @@ impl<'a> MarkWriter<'a> {
     pub(super) async fn run(self) -> Result<(), WriteError> {
         loop {
             sleep(MARK_INTERVAL).await;
-            if self.view.read(Registry::rules) < Rules(15) {
+            if self.view.read(Registry::rules) < Rules(16) {
                 continue;
             }
             let mark = Mark { by: self.instance };

@@ -121,10 +121,10 @@ pub enum RpcRequest {
     /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
-    /// Asks the leader to write a mark. It belongs to the fictitious rules version 15 of test
+    /// Asks the leader to write a mark. It belongs to the fictitious rules version 16 of test
     /// builds.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "crate::base::codec::Only::<15>")]
+    #[serde(with = "crate::base::codec::Only::<16>")]
     Mark(crate::registry::Mark),
 }
 
