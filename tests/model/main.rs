@@ -16,6 +16,7 @@
 
 mod answer_checks;
 mod client_sim;
+mod farewells;
 mod generate;
 mod liveness;
 mod memory;

@@ -7,6 +7,8 @@ pub mod codec;
 #[cfg(feature = "client")]
 pub mod departure;
 #[cfg(feature = "client")]
+pub mod farewell;
+#[cfg(feature = "client")]
 pub mod host_port;
 pub mod ids;
 #[cfg(feature = "client")]

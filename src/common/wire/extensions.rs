@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use super::{
     AddressPolicy, Object, Value,
+    farewell::parse_farewell,
     identity::{Identify, MemberRequest},
     members::PageRequest,
     presence::PresenceRequest,
@@ -16,7 +17,7 @@ use super::{
         ROOM_CAPABILITY, Secret, ServerMessage, bad, client::strings, link_end, signal_data,
     },
 };
-use crate::base::{ids::Part, vicinity::Vicinity};
+use crate::base::{farewell::HeldMessage, ids::Part, vicinity::Vicinity};
 
 /// Asks a client to show that it is running.
 pub const PROBE: &[u8] = b"{\"msg\":\"PROBE\"}\n";
@@ -52,6 +53,8 @@ pub enum V2Request {
     Access(Secret),
     /// Change the room, or the sender's data.
     Room(RoomRequest),
+    /// Remember these messages for the other clients, because the sender is ending.
+    Farewell(Vec<HeldMessage>),
 }
 
 impl V2Request {
@@ -98,6 +101,7 @@ impl V2Request {
                 Self::Relay { part, link, is_shared: object.truth("shared") == Some(true) }
             }
             Some("MEMBERS") => Self::Members(PageRequest::parse(object)?),
+            Some("FAREWELL") => Self::Farewell(parse_farewell(object)?),
             Some("PRESENCE") => Self::Presence(PresenceRequest::parse(object)?),
             Some(_) | None => Self::Basic(ClientMessage::parse(object, policy, source)?),
         })

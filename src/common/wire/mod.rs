@@ -57,6 +57,8 @@ pub mod entry_stream;
 #[cfg(feature = "client")]
 pub mod extensions;
 #[cfg(feature = "client")]
+pub mod farewell;
+#[cfg(feature = "client")]
 pub mod frames;
 #[cfg(test)]
 mod fuzz;

@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BackEndAction, BackEndCommand, BoundKeys, CheckedSignIn, Expulsion, Grants, IdentifiedSignIn,
-    IssuerSeed, JoinPolicy, LinkSignal, MemberAction, MemberCommand, OperatorCommand, PathReport,
-    Policy, Rules, SecretHash, Serial, SignIn,
+    BackEndAction, BackEndCommand, BoundKeys, CheckedSignIn, Expulsion, Farewell, Grants,
+    IdentifiedSignIn, IssuerSeed, JoinPolicy, LinkSignal, MemberAction, MemberCommand,
+    OperatorCommand, PathReport, Policy, Rules, SecretHash, Serial, SignIn,
 };
 use crate::base::ids::{
     ChainName, HeadAddr, HistoryId, Incarnation, InstanceId, OrphanAddr, Part, PeerId, RepairId,
@@ -212,6 +212,9 @@ pub enum Command {
     /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
     Operate(Box<OperatorCommand>),
+    /// Protocol 2's FAREWELL: a node that is ending names the messages that it holds.
+    #[serde(with = "crate::base::codec::Only::<15>")]
+    Farewell(Box<Farewell>),
     /// Increments a counter of the test-only rules version 16.
     #[cfg(feature = "test-rules")]
     #[serde(with = "crate::base::codec::Only::<16>")]
@@ -281,6 +284,9 @@ impl Command {
         #[cfg(feature = "test-rules")]
         if matches!(self, Self::Mark(_)) {
             return Rules(16);
+        }
+        if matches!(self, Self::Farewell(_)) {
+            return Rules::V15;
         }
         if self.chain().is_some_and(|chain| chain.seats().is_some())
             || matches!(self, Self::SignInChecked(it) if it.grants.write)
@@ -387,6 +393,7 @@ impl Command {
             Self::SignInChecked(it) => Some(it.request.session),
             Self::Room(command) => Some(command.session),
             Self::Signal(signal) => Some(signal.session),
+            Self::Farewell(farewell) => Some(farewell.session),
             Self::ReportPath(report) => Some(report.session),
             Self::Late(request) => request.command().session(),
             Self::Behind(_)

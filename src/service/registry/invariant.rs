@@ -54,6 +54,9 @@ impl Registry {
             });
             require(seats <= Some(1), "an exclusive client is its user's only one", *serial)?;
         }
+        for (chain, serial) in &self.index.farewells {
+            require(self.has_nodes(chain), "only a room with nodes has farewells", *serial)?;
+        }
         for (chain, serial) in &self.index.rooms.by_chain {
             let is_kept = self.room(chain).is_some_and(|room| {
                 let has_state = room.state.version > 0 || room.is_closed != room.is_held;

@@ -71,6 +71,7 @@ mod chain_key;
 pub(crate) mod collections;
 mod command;
 mod effect;
+mod farewell;
 mod feed;
 mod ice;
 mod identity;
@@ -106,6 +107,7 @@ pub use effect::{
     AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
     Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
+pub use farewell::{Farewell, RememberedMessage, RoomFarewells};
 pub use feed::{ChainScope, FeedChange, FeedEvent, MemberFacts};
 pub use ice::{LinkSignal, LinkTransport, PathReport};
 pub(crate) use identity::{AddressedSignal, Certification, KeyBinding};
@@ -410,6 +412,7 @@ impl Registry {
             Command::Room(command) => self.execute_in_room(command),
             Command::Expel(order) => self.expel(order, None),
             Command::Operate(operation) => self.execute_operation(operation),
+            Command::Farewell(farewell) => self.remember_farewell(farewell),
             #[cfg(feature = "test-rules")]
             Command::Mark(_) => self.mark(),
         }

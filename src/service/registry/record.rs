@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Account, Attributes, Cause, ChainKey, ChainKind, IssuerSeed, JoinPolicy, LinkedBy, Policy,
-    ReplacedNode, Room, Rules, Serial, Table,
+    ReplacedNode, Room, RoomFarewells, Rules, Serial, Table,
     policy::{HOLD_DOWN_MS, SHORT_LINK_MS},
 };
 use crate::base::{
@@ -44,6 +44,9 @@ pub enum Record {
     /// A node that a newer node of the same user has replaced.
     #[serde(with = "codec::Only::<8>")]
     Replaced(Box<ReplacedNode>),
+    /// The last messages that the ended nodes of a room held.
+    #[serde(with = "codec::Only::<15>")]
+    Farewells(Box<RoomFarewells>),
 }
 
 /// A client of a chain.

@@ -280,6 +280,7 @@ impl Told {
             | Command::Found { .. }
             | Command::Raise { .. }
             | Command::EndHandshake(_)
+            | Command::Farewell(_)
             | Command::MarkPage(_)
             | Command::Behind(_)
             | Command::TurnedAway(_)

@@ -409,6 +409,7 @@ impl Model {
             | Command::Room(_)
             | Command::Expel(_)
             | Command::Order(_)
+            | Command::Farewell(_)
             | Command::MarkPage(_) => {
                 unreachable!("rooms have a model of their own")
             }

@@ -205,6 +205,7 @@ pub(crate) fn view_of(registry: &Registry) -> View {
             | Record::Peer(_)
             | Record::Section(_)
             | Record::Terms(_)
+            | Record::Farewells(_)
             | Record::Replaced(_)
             | Record::Room(_)
             | Record::Attributes(_) => {}

@@ -80,6 +80,8 @@ pub enum NodeRequest<'a> {
     Relay { part: &'static str, link: u64, shared: bool },
     /// Passes a description to the neighbour on a link.
     Signal { part: &'static str, link: u64, data: &'a str },
+    /// Asks for the chain's counters. The answer follows the commit of all earlier requests.
+    Status,
 }
 
 impl<'a> NodeRequest<'a> {

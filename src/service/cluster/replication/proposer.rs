@@ -62,7 +62,7 @@ fn batching_delay(command: &Command) -> Duration {
     if matches!(command, Command::ReportPath(_)) {
         // No client waits for a response to a path report.
         20 * PACE
-    } else if matches!(command, Command::Leave { .. }) {
+    } else if matches!(command, Command::Leave { .. } | Command::Farewell(_)) {
         // Under a light load, a separate sync for each LEAVE would raise the cost of serving a node
         // by a quarter.
         PACE

@@ -75,6 +75,8 @@ pub(super) struct Index {
     pub(super) rejoined: BTreeMap<Serial, Serial>,
     /// The join policies of the chains that operators have created.
     pub(super) terms: BTreeMap<ChainName, Serial>,
+    /// The record of each room's farewells.
+    pub(super) farewells: BTreeMap<ChainName, Serial>,
     pub(super) rooms: RoomIndex,
     pub(super) pools: Pools,
     /// The clients, by source.

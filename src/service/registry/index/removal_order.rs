@@ -116,6 +116,7 @@ impl Index {
             Some(
                 Record::Account(_)
                 | Record::Attributes(_)
+                | Record::Farewells(_)
                 | Record::Replaced(_)
                 | Record::Room(_)
                 | Record::Section(_)
@@ -169,7 +170,9 @@ fn deadline_of(serial: Serial, record: &Record, meta: &Meta) -> Option<(Timestam
         }
         Record::Replaced(node) => Some((node.until, Timer::Forget(serial))),
         Record::Room(room) => Some((room.deadline()?, Timer::Forget(serial))),
-        Record::Attributes(_) | Record::Section(_) | Record::Terms(_) => None,
+        Record::Attributes(_) | Record::Farewells(_) | Record::Section(_) | Record::Terms(_) => {
+            None
+        }
     }
 }
 
@@ -182,6 +185,7 @@ fn quota_entry_of(record: &Record) -> Option<(Source, EvictionRank)> {
         | Record::Peer(Peer { source, .. }) => Some((*source, EvictionRank::Aging)),
         Record::Account(_)
         | Record::Attributes(_)
+        | Record::Farewells(_)
         | Record::Replaced(_)
         | Record::Room(_)
         | Record::Section(_)

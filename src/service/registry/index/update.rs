@@ -82,6 +82,13 @@ impl Index {
             // The indexed fields of the remaining kinds never change, so only insertions and
             // removals matter.
             Some(Record::Replaced(node)) => self.rooms.change_replaced(serial, node, new.is_some()),
+            Some(Record::Farewells(farewells)) => {
+                let chain = farewells.chain.clone();
+                match new {
+                    Some(_) => self.farewells.insert(chain, serial),
+                    None => self.farewells.remove(&chain),
+                };
+            }
             Some(Record::Answer(answer)) => {
                 let key = (answer.socket, answer.source, answer.id.clone());
                 match new {

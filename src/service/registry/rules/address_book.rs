@@ -45,6 +45,7 @@ impl Registry {
                 | Record::Answer(_)
                 | Record::Section(_)
                 | Record::Terms(_)
+                | Record::Farewells(_)
                 | Record::Replaced(_)
                 | Record::Room(_)
                 | Record::Attributes(_),

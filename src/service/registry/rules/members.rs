@@ -149,6 +149,7 @@ impl Registry {
         if let Some(Record::Client(client)) = self.remove(client) {
             self.forget_answers_of(&client);
             self.update_room_retention(&client.chain);
+            self.forget_unneeded_farewells(&client.chain);
         }
     }
 

@@ -16,6 +16,7 @@ pub(super) mod chain;
 mod dismissal;
 pub(super) mod eviction;
 mod exclusive;
+mod farewell;
 mod grace;
 mod ice;
 mod identity;

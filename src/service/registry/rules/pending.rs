@@ -50,6 +50,7 @@ impl Registry {
                 | Record::Peer(_)
                 | Record::Section(_)
                 | Record::Terms(_)
+                | Record::Farewells(_)
                 | Record::Replaced(_)
                 | Record::Room(_)
                 | Record::Attributes(_),

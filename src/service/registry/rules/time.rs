@@ -126,7 +126,11 @@ impl Registry {
             Some(Record::Replaced(_)) => return drop(self.remove(serial)),
             // These records have no expiry deadline.
             Some(
-                Record::Attributes(_) | Record::Caller(_) | Record::Section(_) | Record::Terms(_),
+                Record::Attributes(_)
+                | Record::Caller(_)
+                | Record::Farewells(_)
+                | Record::Section(_)
+                | Record::Terms(_),
             )
             | None => return,
         };

@@ -4,6 +4,7 @@
 //! Unlike the legacy protocols, protocol 2 reports errors to the client. An ERROR is always the
 //! last message before the connection closes.
 
+mod farewell;
 mod identify;
 mod member_limits;
 mod member_requests;
@@ -386,7 +387,8 @@ impl Session {
             Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
             Ok(V2Request::Member(it)) => return self.handle_member_request(it, state).await,
             Ok(V2Request::Room(it)) => return self.handle_room_request(it, state).await,
-            Ok(V2Request::Presence(request)) => return self.answer_presence(request).await,
+            Ok(V2Request::Presence(request)) => return self.answer_presence(request, state).await,
+            Ok(V2Request::Farewell(held)) => return self.handle_farewell(held, state).await,
             Ok(V2Request::Relay { part, link, is_shared }) => {
                 return self.send_grant((part, link), is_shared, state).await;
             }
@@ -409,7 +411,9 @@ impl Session {
             Some(now) => self.send(&encode_pong(now.0)).await,
             None => self.send_message(&ServerMessage::Pong).await,
         };
-        if !matches!(sent, Next::Continue) {
+        if !matches!(sent, Next::Continue)
+            || !matches!(self.send_new_farewells(state).await, Next::Continue)
+        {
             return Next::Lost;
         }
         if !std::mem::take(&mut state.is_probed) {

@@ -1,6 +1,7 @@
 //! Answers PRESENCE from this instance's replica, without a log entry. It names no member that the
 //! client has not named, so `--member-list` does not affect it.
 
+use super::state::V2Session;
 use crate::{
     base::ids::{SessionId, Timestamp},
     registry::{Company, Registry, Serial},
@@ -9,7 +10,15 @@ use crate::{
 };
 
 impl Session {
-    pub(super) async fn answer_presence(&self, request: PresenceRequest) -> Next {
+    pub(super) async fn answer_presence(
+        &self,
+        request: PresenceRequest,
+        state: &mut V2Session,
+    ) -> Next {
+        // First, so that a node that is told that it is alone knows what the others have left.
+        if !matches!(self.send_new_farewells(state).await, Next::Continue) {
+            return Next::Lost;
+        }
         let answer = self
             .server
             .read_replica(|registry, now| presence_at(registry, self.session(), request, now).ok());

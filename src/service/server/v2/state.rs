@@ -18,7 +18,7 @@ use crate::{
     },
     net::ratelimit::{Rate, TokenBucket},
     registry::{
-        BoundKeys, Command, SignIn,
+        BoundKeys, Command, Serial, SignIn,
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
@@ -62,6 +62,8 @@ pub(super) struct V2Session {
     pub(super) is_probed: bool,
     pub(super) subscription: Option<Box<Subscription>>,
     pub(super) room: Option<Box<RoomIntake>>,
+    /// The number of the room's latest farewell that the client has been sent.
+    pub(super) last_farewell: Serial,
 }
 
 /// The state of a session's room requests, allocated at the first such request.
@@ -120,6 +122,7 @@ impl V2Session {
             is_probed: false,
             subscription: None,
             room: None,
+            last_farewell: Serial(0),
         }
     }
 

@@ -258,6 +258,29 @@ fn golden_bytes_of_version_14() {
 }
 
 #[test]
+fn golden_bytes_of_farewells() {
+    use crate::{
+        base::farewell::HeldMessage,
+        registry::{Farewell, RememberedMessage, RoomFarewells},
+    };
+
+    let mut page = crate::golden::Page::open("../rules-15/farewells.txt");
+    let message = HeldMessage { log: 1 << 60, sender: 12, to: None, count: 5, age_ms: 1200 };
+    let addressed = HeldMessage { to: Some(7), ..message };
+    let farewell = Farewell { session: session(), held: vec![message, addressed] };
+    page.holds("farewell", &Command::Farewell(Box::new(farewell)));
+    let farewells = RoomFarewells {
+        chain: ChainName("c".into()),
+        at: Timestamp(5000),
+        latest: Serial(299),
+        messages: vec![RememberedMessage { message, farewell: Serial(299) }],
+        forgotten: Some(RememberedMessage { message: addressed, farewell: Serial(298) }),
+    };
+    page.holds("record-farewells", &(Serial(300), Record::Farewells(Box::new(farewells))));
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_13() {
     use crate::registry::{Attributes, CheckedSignIn, Grants, Removal, Room, TokenAccess};
 

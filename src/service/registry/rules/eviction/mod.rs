@@ -162,6 +162,7 @@ impl Registry {
                 | Record::Caller(_)
                 | Record::Section(_)
                 | Record::Terms(_)
+                | Record::Farewells(_)
                 | Record::Replaced(_)
                 | Record::Room(_)
                 | Record::Attributes(_),

@@ -1,0 +1,99 @@
+//! Remembers which messages the nodes of a room held when they ended (rule 50).
+//!
+//! The registry cannot know who has missed a message. It keeps one short list for the whole room,
+//! and each node compares that list with its own logs. So the cost of a farewell does not grow with
+//! the number of absent members.
+
+use crate::{
+    base::{
+        farewell::HeldMessage,
+        ids::{ChainName, Timestamp},
+        limits::FAREWELL_MESSAGES_MAX,
+    },
+    registry::{Account, Farewell, Record, Registry, RememberedMessage, RoomFarewells, Serial},
+};
+
+impl Registry {
+    /// Returns what the farewells of a room have named; `None` if there has been none.
+    pub fn farewells_of(&self, chain: &ChainName) -> Option<&RoomFarewells> {
+        let record = self.image.records.get(*self.index.farewells.get(chain)?)?;
+        if let Record::Farewells(farewells) = record { Some(farewells) } else { None }
+    }
+
+    pub(in crate::registry) fn remember_farewell(&mut self, farewell: &Farewell) {
+        let Some(chain) = self.account_at(farewell.session).map(|it| it.chain.clone()) else {
+            return;
+        };
+        let has_others = self.index.chains.of_nodes(&chain).is_some_and(|it| it.clients.len() > 1);
+        if !has_others || farewell.held.is_empty() {
+            return;
+        }
+        let (at, latest) = (self.now(), self.next_serial());
+        let mut new = RoomFarewells { chain, at, latest, messages: Vec::new(), forgotten: None };
+        if let Some(old) = self.farewells_of(&new.chain) {
+            let aged = |it: &RememberedMessage| it.older_by(at.ms_since(old.at));
+            new.messages.extend(old.messages.iter().map(aged));
+            new.forgotten = old.forgotten.as_ref().map(aged);
+        }
+        farewell.held.iter().for_each(|message| new.add(*message));
+        new.keep_newest();
+        match self.index.farewells.get(&new.chain).copied() {
+            Some(serial) => self.edit(serial, |it| *it = Record::Farewells(Box::new(new))),
+            None => _ = self.insert(Record::Farewells(Box::new(new))),
+        }
+    }
+
+    /// Deletes the farewells of a room that has lost its last node.
+    pub(in crate::registry) fn forget_unneeded_farewells(&mut self, chain: &ChainName) {
+        if let Some(serial) = self.index.farewells.get(chain).copied()
+            && !self.has_nodes(chain)
+        {
+            self.remove(serial);
+        }
+    }
+}
+
+impl RoomFarewells {
+    fn add(&mut self, message: HeldMessage) {
+        let farewell = self.latest;
+        match self.messages.iter_mut().find(|it| it.message.has_same_route(&message)) {
+            // Each holder's estimate of an age is rather too low than too high. The lowest is kept,
+            // so that no member takes a message that it is owed for one from before its start.
+            Some(known) => {
+                known.message.count = known.message.count.max(message.count);
+                known.message.age_ms = known.message.age_ms.min(message.age_ms);
+                known.farewell = farewell;
+            }
+            None => self.messages.push(RememberedMessage { message, farewell }),
+        }
+    }
+
+    fn keep_newest(&mut self) {
+        self.messages.sort_by_key(|it| it.message.age_ms);
+        let dropped = self.messages.get(FAREWELL_MESSAGES_MAX).copied();
+        let newest = dropped.into_iter().chain(self.forgotten).min_by_key(|it| it.message.age_ms);
+        // It stands for all forgotten messages, so every client that any of them concerns gets it.
+        self.forgotten = newest.map(|it| match dropped {
+            Some(_) => RememberedMessage { farewell: self.latest, ..it },
+            None => it,
+        });
+        self.messages.truncate(FAREWELL_MESSAGES_MAX);
+        self.messages.shrink_to_fit();
+    }
+
+    /// Returns the messages that a client may have missed, and the newest forgotten message, with
+    /// their ages at log time `now`. A client is told nothing of farewells from before its join.
+    pub fn concerning(
+        &self,
+        &Account { client, .. }: &Account,
+        now: Timestamp,
+    ) -> (Vec<HeldMessage>, Option<HeldMessage>) {
+        let Serial(number) = client;
+        let aged = |it: &RememberedMessage| {
+            (client < it.farewell).then(|| it.older_by(now.ms_since(self.at)).message)
+        };
+        let is_for = |it: &HeldMessage| it.sender != number && it.to.is_none_or(|to| to == number);
+        let held = self.messages.iter().filter_map(aged).filter(is_for);
+        (held.collect(), self.forgotten.as_ref().and_then(aged))
+    }
+}
