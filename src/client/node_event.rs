@@ -39,7 +39,7 @@ pub enum NodeEvent {
     /// did not read its events. The event comes before the sender's next message.
     ///
     /// There is no `Gap` if a sender crashes before its last messages reach anyone, or if all
-    /// members that held the messages leave before this node returns.
+    /// members that held the messages crash before this node returns.
     #[non_exhaustive]
     Gap {
         /// The sender of the missed messages. It is `None` if the node has missed the messages of

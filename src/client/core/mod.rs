@@ -282,7 +282,9 @@ impl Core {
         let has_session = self.service.is_established();
         match self.shutdown.poll_step(is_drained, has_session, self.service.is_joining(), self.now)
         {
-            Some(ShutdownStep::SendLeave) => self.service.leave(),
+            Some(ShutdownStep::SayGoodbye(mode)) => {
+                self.service.say_goodbye(mode, self.messaging.held_messages());
+            }
             Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
             Some(ShutdownStep::Stop) => {
                 self.links.close_member_links();
@@ -337,6 +339,7 @@ impl Core {
                 self.messaging.shut_out(member);
             }
             ServiceEvent::Presence(reply) => self.step_messaging(StepInput::Presence(reply)),
+            ServiceEvent::Farewells(news) => self.step_messaging(StepInput::Farewells(&news)),
             ServiceEvent::Introduced { part, peer } => {
                 self.links.open(neighbour_link(part), peer, &self.service.network());
             }
@@ -359,7 +362,7 @@ impl Core {
                     self.clear_unreachable(part);
                 }
             }
-            ServiceEvent::Bye => self.shutdown.notify_neighbours(self.now),
+            ServiceEvent::Bye => self.shutdown.handle_bye(self.now),
             ServiceEvent::Refused(trouble) => {
                 log::warn!(%trouble, "the service has refused this node");
                 self.emit(NodeEvent::Refused(Arc::new(trouble)));

@@ -1,5 +1,6 @@
-//! Graceful shutdown: the node flushes its queues, sends LEAVE so that the service links its
-//! neighbours to each other, and then notifies the neighbours.
+//! Graceful shutdown: the node flushes its queues, and tells the service which messages it holds. A
+//! node that leaves also sends LEAVE so that the service links its neighbours to each other, and
+//! then notifies the neighbours.
 
 use std::time::Duration;
 
@@ -31,8 +32,8 @@ pub(super) enum ShutdownState {
     Flushing { mode: CloseMode, by: Option<Instant> },
     /// Waiting for the WELCOME of a CONNECT that is under way, which would leave a member behind.
     AwaitingWelcome { mode: CloseMode, by: Instant },
-    /// LEAVE was sent.
-    AwaitingBye { by: Instant },
+    /// The last requests were sent to the service.
+    AwaitingBye { mode: CloseMode, by: Instant },
     /// Closing the links repeatedly; `sent` counts them.
     Notifying { sent: u32, next_at: Instant },
     /// The node has stopped.
@@ -42,7 +43,7 @@ pub(super) enum ShutdownState {
 /// What a shutdown needs done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ShutdownStep {
-    SendLeave,
+    SayGoodbye(CloseMode),
     NotifyNeighbours,
     Stop,
 }
@@ -65,6 +66,13 @@ impl ShutdownState {
         *self = Self::Notifying { sent: 0, next_at: now };
     }
 
+    /// Ends the wait for the answer to the node's last requests.
+    pub(super) fn handle_bye(&mut self, now: Instant) {
+        if let Self::AwaitingBye { by, .. } = self {
+            *by = now;
+        }
+    }
+
     /// Returns the next step that is due. `is_drained` if no message is worth waiting for.
     pub(super) fn poll_step(
         &mut self,
@@ -79,23 +87,22 @@ impl ShutdownState {
                 ShutdownStep::NotifyNeighbours,
             )
         };
+        let ending = |mode| match mode {
+            // Closing the links would make the neighbours close the gap before a restart.
+            CloseMode::Detach => (Self::Closed, ShutdownStep::Stop),
+            CloseMode::Leave => notifying(1),
+        };
         if let Self::Flushing { mode, by } = *self
             && (is_drained || by.is_some_and(|by| now >= by))
         {
             *self = Self::AwaitingWelcome { mode, by: now + BYE_TIMEOUT };
         }
         let (next, step) = match *self {
-            Self::AwaitingWelcome { mode, by } if !is_joining || now >= by => {
-                match mode {
-                    // Closing the links would make the neighbours close the gap before a restart.
-                    CloseMode::Detach => (Self::Closed, ShutdownStep::Stop),
-                    CloseMode::Leave if has_session => {
-                        (Self::AwaitingBye { by: now + BYE_TIMEOUT }, ShutdownStep::SendLeave)
-                    }
-                    CloseMode::Leave => notifying(1),
-                }
+            Self::AwaitingWelcome { mode, by } if has_session && (!is_joining || now >= by) => {
+                (Self::AwaitingBye { mode, by: now + BYE_TIMEOUT }, ShutdownStep::SayGoodbye(mode))
             }
-            Self::AwaitingBye { by } if now >= by || !has_session => notifying(1),
+            Self::AwaitingWelcome { mode, by } if !is_joining || now >= by => ending(mode),
+            Self::AwaitingBye { mode, by } if now >= by || !has_session => ending(mode),
             Self::Notifying { sent: LEAVE_COPIES, next_at } if now >= next_at => {
                 (Self::Closed, ShutdownStep::Stop)
             }
@@ -117,7 +124,7 @@ impl ShutdownState {
             Self::Running | Self::Closed => None,
             Self::Flushing { by, .. } => by,
             Self::AwaitingWelcome { by: at, .. }
-            | Self::AwaitingBye { by: at }
+            | Self::AwaitingBye { by: at, .. }
             | Self::Notifying { next_at: at, .. } => Some(at),
         }
     }

@@ -79,6 +79,22 @@ async fn a_paused_node_misses_nothing_in_a_room_of_two() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow"]
+async fn a_paused_node_gets_a_gap_for_a_sender_that_has_left_meanwhile() {
+    let stage = Stage::new();
+    let mut sender = stage.join_with(|it| it.watch_members(true)).await;
+    let (sleeper, id) = process_behind(&stage, &sender).await;
+    sleeper.signal("STOP");
+    // Until then, a message could wait in the paused process's socket.
+    while timeout(PATIENCE, sender.next()).await.unwrap().unwrap() != NodeEvent::Left(id) {}
+    sender.broadcast("the last word").await.unwrap();
+    assert_eq!(timeout(PATIENCE, sender.flush()).await, Ok(Ok(())));
+    assert_eq!(sender.leave().await, Ok(()));
+    sleeper.signal("CONT");
+    sleeper.hears("* missed");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "long"]
 async fn a_message_for_an_absent_member_is_unconfirmed_and_arrives_once() {
     let stage = Stage::new();

@@ -54,6 +54,7 @@
 //! - An addressed message is *unmet* if it has become stable without a receipt.
 //! - A *flush* is the application's call that waits until its earlier messages are settled, and
 //!   reports their failures.
+//! - A *farewell* tells the service which messages a node holds when it ends.
 //! - A *proof* is a verified signature over a *batch* of chunks. A node delivers only messages
 //!   whose sender is verified.
 //! - An *envelope* is an addressed message that is *sealed*: encrypted for its recipient.
@@ -112,6 +113,7 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
+        farewell::HeldMessage,
         ids::{MemberId, Part, Sides},
         limits::ALONE_LINGER,
     },
@@ -400,6 +402,11 @@ impl Messaging {
         self.reliable.sending.try_drain(&mut self.reliable.transport)
             && self.are_queues_drained(alone_by)
             && (alone_by <= self.now || !self.reliable.transport.logs.is_handing_over())
+    }
+
+    /// Returns the messages that this node names in its farewell.
+    pub(super) fn held_messages(&self) -> Vec<HeldMessage> {
+        self.reliable.transport.logs.held_messages()
     }
 
     #[cfg(test)]

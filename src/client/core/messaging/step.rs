@@ -13,7 +13,7 @@ use crate::{
         log,
     },
     client::core::{channel::LinkChannels, keys::Certified},
-    wire::presence::PresenceReply,
+    wire::{farewell::FarewellNews, presence::PresenceReply},
 };
 
 /// An input that makes messaging act.
@@ -28,6 +28,8 @@ pub(in crate::client::core) enum StepInput<'a> {
     Welcome(Box<Certified>),
     /// The service has answered a presence query, or has refused it (`None`).
     Presence(Option<PresenceReply>),
+    /// The service has named the messages that ended nodes held.
+    Farewells(&'a FarewellNews),
     /// The links have processed this turn's packets, and can be read and written.
     LinksReady,
     /// The links have transmitted, and every link that ended in this turn has been reported.
@@ -52,10 +54,12 @@ impl Messaging {
             // - `Welcome` restarts each side's wait for a link and may change the node's id, so
             //   timeouts that were due before the new session are run under the old state.
             // - `Presence` is ignored as out of date if a link has changed since the query.
+            // - `Farewells` is judged by whether the node is alone.
             // - `LinksReady` reads frames, and a new link's exchange must be reset before that.
             // - `TurnEnded` must take account of the links that ended in this turn.
             StepInput::Welcome(_)
             | StepInput::Presence(_)
+            | StepInput::Farewells(_)
             | StepInput::LinksReady
             | StepInput::TurnEnded => {
                 let logs = &self.reliable.transport.logs;
@@ -75,6 +79,7 @@ impl Messaging {
             }
             StepInput::Welcome(certified) => reliable.handle_welcome(*certified),
             StepInput::Presence(reply) => reliable.transport.logs.handle_answer(reply),
+            StepInput::Farewells(news) => reliable.transport.logs.handle_farewells(news),
             StepInput::LinksReady => {
                 // Receiving comes first, so that an entry is forwarded in the turn of its arrival.
                 self.receive(links);

@@ -68,6 +68,7 @@ use crate::{
         url::{Scheme, ServiceUrl},
     },
     wire::{
+        farewell::FarewellNews,
         presence::PresenceReply,
         v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
     },
@@ -101,6 +102,8 @@ pub(super) enum ServiceEvent {
     Removed(MemberId),
     /// The answer to PRESENCE, unless it was refused.
     Presence(Option<PresenceReply>),
+    /// The messages that the room's ended nodes held.
+    Farewells(FarewellNews),
     /// A side is to have a link to this peer, which it may have already.
     Introduced {
         part: Part,
@@ -137,7 +140,7 @@ pub(super) enum ServiceEvent {
         part: Part,
         beyond: Beyond,
     },
-    /// The node has left the chain.
+    /// The service has committed the node's last request: its LEAVE, or else its farewell.
     Bye,
     /// The service has rejected the node permanently.
     Refused(Trouble),

@@ -11,17 +11,19 @@ use super::{
 use crate::{
     base::{
         clock::Instant,
+        farewell::HeldMessage,
         ids::{ChainName, Part, PartExt as _},
         log::{debug, info},
         sanitise::plain,
     },
     client::{
-        core::{action::ConnectionId, channel::LinkRequest},
+        core::{CloseMode, action::ConnectionId, channel::LinkRequest},
         event::{LinkPath, PeerInfo, Trouble},
         url::HostPort,
     },
     wire::{
         Object,
+        farewell::{FarewellNews, farewell_line},
         identity::{MemberUpdate, time_in_pong},
         members::ListMessage,
         presence::{PresenceReply, PresenceRequest},
@@ -212,6 +214,10 @@ impl ServiceClient {
                     self.members.handle_message(message, self.now);
                 } else if let Some(reply) = PresenceReply::parse(object) {
                     self.emit(ServiceEvent::Presence(reply.ok()));
+                } else if let Some(news) = FarewellNews::parse(object) {
+                    self.emit(ServiceEvent::Farewells(news));
+                } else if object.text("msg") == Some("STATUS") {
+                    self.emit(ServiceEvent::Bye);
                 } else if let Some(update) = MemberUpdate::parse(object) {
                     return self.handle_member_update(update);
                 } else if let Some(update) = RoomUpdate::parse(object) {
@@ -472,9 +478,12 @@ impl ServiceClient {
         self.send_request(request.encode());
     }
 
-    /// Sends LEAVE, which [`ServiceEvent::Bye`] answers.
-    pub(crate) fn leave(&mut self) {
-        self.send_request(NodeRequest::Leave.encode());
+    /// Sends the node's last requests, which [`ServiceEvent::Bye`] answers.
+    pub(crate) fn say_goodbye(&mut self, mode: CloseMode, held: Vec<HeldMessage>) {
+        // FAREWELL has no answer of its own, but the answer to the next request follows its commit.
+        let last = if mode == CloseMode::Leave { NodeRequest::Leave } else { NodeRequest::Status };
+        let farewell = if held.is_empty() { String::new() } else { farewell_line(held) };
+        self.send_request(farewell + &last.encode());
     }
 }
 

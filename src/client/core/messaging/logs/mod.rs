@@ -22,6 +22,7 @@
 //! | [`receiver`] | which messages and gaps this node gets |
 //! | [`exchange`] | which frames a neighbour is sent |
 //! | [`audience`] | whether a side without a link is waiting, broken or the end of the chain |
+//! | [`farewell`] | which messages were lost because their holders have ended |
 //!
 //! Each part has private fields. The sender, the receiver and the exchange do not know each other:
 //! they call the store, which queues events about what has changed. [`ChainLogs`] passes those
@@ -29,6 +30,7 @@
 
 mod audience;
 mod exchange;
+mod farewell;
 mod receiver;
 mod rotation;
 mod sender;
@@ -40,6 +42,7 @@ use std::{ops::Range, sync::Arc, time::Duration};
 use self::{
     audience::Audience,
     exchange::NeighbourExchange,
+    farewell::FarewellWatch,
     receiver::LogReceiver,
     sender::{LogSender, QUEUED_BYTES_MAX},
     store::MessageStore,
@@ -57,11 +60,15 @@ use super::{
     trust::{BatchProof, Keyring},
 };
 use crate::{
-    base::ids::{MemberId, Part, PartExt as _, Sides},
+    base::{
+        farewell::HeldMessage,
+        ids::{MemberId, Part, PartExt as _, Sides},
+    },
     client::{core::channel::LinkId, node_event::NodeEvent},
     wire::{
         certificate::MemberCertificate,
         direct::LogLength,
+        farewell::FarewellNews,
         multicast::{ControlFrame, EntryFrame, LogOffset, MessageKind, MessageLogId},
         presence::{PresenceReply, PresenceRequest},
     },
@@ -90,6 +97,7 @@ pub(crate) struct ChainLogs {
     receiver: LogReceiver,
     exchanges: Sides<NeighbourExchange>,
     audience: Audience,
+    farewells: FarewellWatch,
 }
 
 impl ChainLogs {
@@ -109,6 +117,7 @@ impl ChainLogs {
             receiver: LogReceiver::default(),
             exchanges: Sides(Part::BOTH.map(NeighbourExchange::new)),
             audience: Audience::default(),
+            farewells: FarewellWatch::default(),
         }
     }
 
@@ -133,6 +142,7 @@ impl ChainLogs {
         self.apply(|logs, view| logs.receiver.sweep_early(&mut logs.store, view));
         self.apply(|logs, view| logs.sender.expire(&mut logs.store, &mut logs.audience, view));
         self.apply(|logs, view| logs.receiver.expire_partial_messages(&mut logs.store, view));
+        self.settle_farewells();
         // Eviction comes last, because entries that the sender has just given up have moved to the
         // history, and may have pushed the history over its size limit.
         self.apply(|logs, view| logs.store.evict(view));
@@ -141,7 +151,7 @@ impl ChainLogs {
     /// Returns the times at which [`Self::drive`] has work to do.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Option<LocalTime>> {
         let tick = self.is_ticking().then(|| self.now + TICK_INTERVAL);
-        [tick, self.question_due()]
+        [tick, self.question_due(), self.farewells.deadline()]
             .into_iter()
             .chain(self.sender.deadlines(&self.store, &self.view()))
             .chain(self.receiver.deadlines(self.now))
@@ -171,6 +181,7 @@ impl ChainLogs {
             if self.is_ticking() {
                 self.sender.restart_ack_timeout(now);
                 self.audience.handle_pause(now);
+                self.farewells.handle_pause(now);
             }
         }
     }
@@ -548,6 +559,7 @@ impl ChainLogs {
 
     pub(crate) fn handle_entry(&mut self, part: Part, entry: ProvenEntry) {
         let id = entry.0.log;
+        self.farewells.handle_entry(self.now.minus_millis(entry.0.age), self.now);
         self.apply(|logs, view| logs.exchanges[part].handle_entry(entry, &mut logs.store, view));
         self.append_bypassed(id);
     }
@@ -681,6 +693,33 @@ impl ChainLogs {
         if self.audience.handle_answer(&reply, self.now) {
             self.update_modes();
             self.apply(|logs, view| logs.store.refresh_all(view));
+        }
+    }
+}
+
+/// The calls that concern the messages of nodes that end.
+impl ChainLogs {
+    /// Returns what this node's farewell names.
+    pub(crate) fn held_messages(&self) -> Vec<HeldMessage> {
+        let mut held = self.store.held_messages();
+        self.sender.add_queued(&mut held, &self.store, &self.view());
+        held.with_ages(self.now)
+    }
+
+    pub(crate) fn handle_farewells(&mut self, news: &FarewellNews) {
+        let absent_since = self.absence.as_ref().map(|it| it.start);
+        self.farewells.handle_news(news, absent_since, &self.store, &self.view());
+        self.settle_farewells();
+    }
+
+    fn settle_farewells(&mut self) {
+        self.apply(|logs, view| {
+            let has_witness = |time| logs.exchanges.iter().any(|it| it.has_witness_of(time));
+            logs.farewells.settle(has_witness, &mut logs.receiver, &mut logs.store, view);
+        });
+        // A node that is alone need not wait for the chain.
+        if self.farewells.is_waiting() {
+            self.audience.request_answer();
         }
     }
 }

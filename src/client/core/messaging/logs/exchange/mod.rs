@@ -148,6 +148,11 @@ impl NeighbourExchange {
         self.is_synced && self.sent(id) == log.end && log.acked[self.part] == log.end
     }
 
+    /// Returns whether the link is newer than a time, and the neighbour's process older.
+    pub(super) fn has_witness_of(&self, time: LocalTime) -> bool {
+        time < self.since && self.wants_since.is_some_and(|start| start <= time)
+    }
+
     pub(super) fn handle_link_opened(&mut self, now: LocalTime) {
         self.opened_at = now;
     }

@@ -121,6 +121,8 @@ struct ReadPositions {
     hole_end: u64,
     /// The messages below this number predate this process, whatever their estimated dates say.
     unowed_until: u64,
+    /// The messages below this number have been counted in a gap because of a farewell.
+    gone_until: u64,
 }
 
 /// The state of delivery from the logs to this node.
@@ -476,7 +478,32 @@ impl LogReceiver {
     fn count_missed_log(&mut self) {
         self.missed_logs += 1;
         if self.missed_logs == INTRODUCED_LOGS_MAX.get().div_ceil(2) {
-            *self.gaps.entry(NO_LOG).or_default() += 1;
+            self.report_unknown_senders();
+        }
+    }
+
+    /// Reports a gap that names no sender.
+    pub(super) fn report_unknown_senders(&mut self) {
+        *self.gaps.entry(NO_LOG).or_default() += 1;
+    }
+
+    /// Reports a gap for messages whose holders have ended. Unlike [`Self::miss`], it tells the
+    /// sender nothing, because an absent member may yet return with the messages.
+    pub(super) fn report_gone(
+        &mut self,
+        id: MessageLogId,
+        sender: MemberId,
+        messages: Range<u64>,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) {
+        log::debug!(?id, ?messages, "a farewell names messages that no member has brought");
+        store.suggest_sender(id, sender, view);
+        let positions = self.positions.entry(id).or_default();
+        let reported = positions.gone_until.max(positions.missed_until);
+        if let count @ 1.. = messages.end.saturating_sub(messages.start.max(reported)) {
+            positions.gone_until = messages.end;
+            *self.gaps.entry(id).or_default() += count;
         }
     }
 

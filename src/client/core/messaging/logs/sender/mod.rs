@@ -19,7 +19,7 @@ pub(crate) use self::outcome::{LossTally, Outcomes, RecipientLosses};
 use super::{
     Keyring, LocalTime,
     audience::{Audience, Claimants},
-    store::{ENTRY_OVERHEAD_BYTES, MessageStore, SenderFeedback, StoredEntry},
+    store::{ENTRY_OVERHEAD_BYTES, HeldMessages, MessageStore, SenderFeedback, StoredEntry},
     timing::{ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, TRANSIT_TIME},
     view::{NodeView, SideMode},
 };
@@ -453,6 +453,20 @@ impl LogSender {
             self.retire_oldest(store, audience, view);
         }
         staying as u64
+    }
+
+    /// Adds the queued messages, which a flush may have left for absent members.
+    pub(super) fn add_queued(
+        &self,
+        held: &mut HeldMessages,
+        store: &MessageStore,
+        view: &NodeView,
+    ) {
+        let Some(id) = view.id else { return };
+        let queued = self.queue.iter().zip(store.own().end.message()..);
+        for (it, number) in queued.filter(|(it, _)| it.kind != MessageKind::Barrier) {
+            held.add((view.own_log, id), it.to, number..number + 1, it.since);
+        }
     }
 
     /// Gives every unsettled message its final outcome without waiting, because the node has ended.

@@ -13,6 +13,7 @@
 
 mod dormant;
 mod events;
+mod held;
 mod log;
 mod notices;
 
@@ -29,6 +30,7 @@ pub(crate) use self::{
 pub(super) use self::{
     dormant::INTRODUCED_LOGS_MAX,
     events::{LogChange, LossSnapshot, SenderFeedback, UnmetMessage},
+    held::HeldMessages,
     log::{SenderLog, StoredEntry},
 };
 use self::{
@@ -77,6 +79,8 @@ pub(super) struct MessageStore {
     history: VecDeque<(MessageLogId, LocalTime)>,
     history_bytes: usize,
     notices: EvictedNotices,
+    /// The evicted messages that a member may have missed.
+    evicted: HeldMessages,
     unstable_bytes: usize,
     /// The number of logs that have unstable entries.
     active_logs: usize,
@@ -97,6 +101,7 @@ impl MessageStore {
             history: VecDeque::new(),
             history_bytes: 0,
             notices: EvictedNotices::default(),
+            evicted: HeldMessages::default(),
             unstable_bytes: 0,
             active_logs: 0,
             changes: VecDeque::new(),
@@ -174,6 +179,21 @@ impl MessageStore {
                 SideMode::End | SideMode::Broken => false,
             })
         })
+    }
+
+    /// Returns the messages that this node has, or has had, and that a member may have missed.
+    pub(super) fn held_messages(&self) -> HeldMessages {
+        let mut held = self.evicted.clone();
+        for (id, log) in self.iter() {
+            let Some(sender) = log.sender else { continue };
+            log.entries.iter().for_each(|entry| held.add_entry(id, sender, entry));
+        }
+        held
+    }
+
+    /// Names the sender of a log, unless it is known.
+    pub(super) fn suggest_sender(&mut self, id: MessageLogId, sender: MemberId, view: &NodeView) {
+        self.wake(id, view).sender.get_or_insert(sender);
     }
 
     /// Returns a log, after creating it if it is unknown.
@@ -567,6 +587,9 @@ impl MessageStore {
             self.history_bytes -= entry.cost();
             for position in log.receipts.extract_if(..entry.span.end, |_| true) {
                 self.changes.push_back((id, LogChange::ReceiptDropped(position)));
+            }
+            if let Some(sender) = log.sender {
+                self.evicted.add_entry(id, sender, &entry);
             }
             self.notices.keep(id, entry, view.now);
         }
