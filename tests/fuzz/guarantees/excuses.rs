@@ -49,7 +49,11 @@ excuses! {
     OutOfReach: "A member is owed every message that is sent after its node was created, until it \
         leaves, is removed, or has been out of the sender's reach for 30 s.",
     NoHolder: "You get no `Gap` if a sender crashes before its last messages reach anyone, or if \
-        all members that held them leave before you return.",
+        all members that held them crash before you return.",
+    HoldersLeft: "If all members that held a message end before you return, the message is lost.",
+    UnheardEnd: "A member that ends in good order counts as crashed if it cannot reach the \
+        service, if you have not joined yet, or if the service is then restored from an older \
+        backup.",
     HistoryFull: "which keep the room's last 8 MiB for it.",
     UnreadQueue: "The recipient read nothing from its full event queue for 8 s.",
     NotJoined: "The sender could not join for 15 s.",
@@ -80,7 +84,6 @@ excuses! {
     NoNewsOfRecipient: "the node had only just heard of the recipient, from the recipient itself \
         or from the service",
     AbsentIsLeft: "Members that watch the list get `Left` for an absent member too",
-
 }
 
 /// In how many histories of a run each excuse was used.

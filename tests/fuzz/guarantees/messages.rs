@@ -141,6 +141,7 @@ impl Oracle<'_> {
                 was_available && !self.may_lapse(id, reader) && !self.came_too_late(id, reader);
             let breach = match gap {
                 None if is_passed || is_due || self.is_remembered(id, reader) => Breach::SilentLoss,
+                None if self.is_in_farewell(id, reader) => Breach::SilentLoss,
                 Some(_) if is_due => Breach::Dropped,
                 None | Some(_) => continue,
             };
@@ -153,6 +154,20 @@ impl Oracle<'_> {
     fn is_remembered(&self, id: MessageId, reader: usize) -> bool {
         let stays = |it: usize| self.lives[it].exit.is_none();
         stays(reader) && self.holders(id).any(|(holder, _)| holder != id.0 && stays(holder))
+    }
+
+    /// Returns whether a reader runs until the history ends, and a holder of a message has ended in
+    /// good order. The service can then reveal the loss to the reader.
+    pub(super) fn is_in_farewell(&self, id: MessageId, reader: usize) -> bool {
+        let is_heard = |holder: usize| {
+            let life = &self.lives[holder];
+            let is_unheard = self.may_leave_unheard(holder)
+                || life.end.start < life.joined_at.max(self.lives[reader].joined_at)
+                || self.record.restores.iter().any(|at| life.end.start <= *at);
+            matches!(life.exit, Some(Act::Leave | Act::Detach))
+                && !(is_unheard && self.accepts(Excuse::UnheardEnd))
+        };
+        self.lives[reader].exit.is_none() && self.holders(id).any(|(holder, _)| is_heard(holder))
     }
 
     /// Returns whether a message's sender was told that it is alone, before the reader had joined.
@@ -247,7 +262,9 @@ impl Oracle<'_> {
                 .with([holder, reader].into_iter().flat_map(|it| self.waits_for_first_link(it)));
             let since = since.max(self.lives[reader].start.end);
             let gone_at = self.held_until(id, holder, since..until);
-            let held_until = if self.accepts(Excuse::NoHolder) { gone_at } else { NEVER };
+            let has_left = matches!(self.lives[holder].exit, Some(Act::Leave | Act::Detach));
+            let excuse = if has_left { Excuse::HoldersLeft } else { Excuse::NoHolder };
+            let held_until = if self.accepts(excuse) { gone_at } else { NEVER };
             delays.longest_break(since..until.min(held_until))
         });
         let is_searching = || {

@@ -3,6 +3,7 @@
 //! and the network tests both use this module, so it does not depend on the client library.
 
 mod aging;
+pub mod alarms;
 mod calls;
 pub mod excuses;
 mod messages;

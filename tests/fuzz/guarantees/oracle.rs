@@ -288,7 +288,10 @@ impl<'a> Oracle<'a> {
         let is_running = |life: usize| self.lives[life].exit.is_none();
         let awaits = |reader| {
             self.missed_by(reader).any(|id| {
-                self.gap_for(id, reader).is_none() && self.holders(id).any(|it| is_running(it.0))
+                let is_known = || {
+                    self.holders(id).any(|it| is_running(it.0)) || self.is_in_farewell(id, reader)
+                };
+                self.gap_for(id, reader).is_none() && is_known()
             })
         };
         self.record.faults.iter().all(|(.., span)| span.end < self.record.now)

@@ -14,6 +14,7 @@ mod aged;
 #[cfg(feature = "extra-tests")]
 mod backlog;
 mod coincidences;
+mod farewells;
 pub(super) mod internet;
 mod program;
 #[cfg(feature = "extra-tests")]
@@ -28,6 +29,7 @@ use std::{collections::BTreeMap, env, ops::Range, panic};
 use self::{
     guarantees::{
         Breach, Oracle, Violation,
+        alarms::AlarmCounts,
         excuses::{Excuse, ExcuseCounts},
         script::Script,
     },
@@ -38,14 +40,15 @@ use super::instance::Instance;
 use crate::fuzz::TestRng;
 pub(crate) use emnetchain_fuzz::guarantees;
 
-/// Returns the first violation of each kind, and counts the excuses if asked to.
-fn violations(script: &Script, counts: Option<&mut ExcuseCounts>) -> Vec<Violation> {
+/// Returns the first violation of each kind, and counts the excuses and alarms if asked to.
+fn violations(script: &Script, counts: Option<&mut (ExcuseCounts, AlarmCounts)>) -> Vec<Violation> {
     let Ok(record) = panic::catch_unwind(|| play(script, Instance::newest()).record) else {
         return vec![Violation { breach: Breach::Ended, text: "a panic".to_owned() }];
     };
     let oracle = Oracle::new(&record);
-    if let Some(counts) = counts {
-        counts.add_history(oracle.needed_excuses());
+    if let Some((excuses, alarms)) = counts {
+        excuses.add_history(oracle.needed_excuses());
+        alarms.add_history(&oracle);
     }
     let mut found = oracle.judge();
     found.dedup_by_key(|it| it.breach);
@@ -65,7 +68,7 @@ fn expect_kept(script: &Script) -> History {
 fn search(seeds: Range<u64>) {
     let examples = env::var("EMNETCHAIN_HISTORY_SHRINK").map_or(1, |it| it.parse().unwrap());
     let (mut failures, mut kinds) = (0, BTreeMap::<Breach, usize>::new());
-    let mut counts = ExcuseCounts::default();
+    let mut counts = Default::default();
     for seed in seeds.clone() {
         let found = violations(&Script::random_old(seed), Some(&mut counts));
         failures += usize::from(!found.is_empty());
@@ -81,7 +84,7 @@ fn search(seeds: Range<u64>) {
             }
         }
     }
-    eprint!("{counts}");
+    eprint!("{}{}", counts.0, counts.1);
     assert!(failures == 0, "{failures} of the seeds {seeds:?} fail: {kinds:?}");
 }
 
