@@ -23,10 +23,14 @@ struct Past {
 
 impl Script {
     /// Returns the history of [`Self::random_with_backlog`], with drifting clocks for most seeds,
-    /// and with an inserted past for half of the seeds.
+    /// and with an inserted past for half of the seeds. For one seed in ten, the room is deserted
+    /// during the longest absence.
     pub fn random_old(seed: u64) -> Self {
         let mut script = Self::random_with_backlog(seed);
         let mut chance = TestRng::from_seed(seed.rotate_left(32) ^ 0x01d);
+        if seed.is_multiple_of(10) {
+            script.add_desertion(&mut TestRng::from_seed(!seed));
+        }
         if chance.percent(50) {
             script.add_past(chance.fork());
         }

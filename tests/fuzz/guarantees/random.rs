@@ -1,6 +1,8 @@
 //! Generates random scripts. Each script uses only a few kinds of fault, and clusters its faults
 //! and messages in time, because a uniform mix would rarely make two rare events coincide.
 
+use std::collections::BTreeSet;
+
 use super::{
     Millis, SECOND, TestRng,
     script::{Act, Fault, Mode, SERVICE, Script, Step},
@@ -93,14 +95,40 @@ impl Script {
         script
     }
 
-    fn add_backlog(&mut self, chance: &mut TestRng) {
+    /// Returns the length, the start and the member of the longest absence.
+    fn longest_absence(&self) -> Option<(Millis, Millis, char)> {
         let absences = self.steps.iter().filter_map(|step| {
             let Act::Suffer(Fault::Pause | Fault::Suspend | Fault::Cut, time) = step.act else {
                 return None;
             };
             Some((time, step.at, step.member))
         });
-        let Some((time, since, absent)) = absences.max() else { return };
+        absences.max()
+    }
+
+    /// Makes most members send a last message and end, while one member is away.
+    pub(super) fn add_desertion(&mut self, chance: &mut TestRng) {
+        let first = self.steps.iter().find(|it| it.act == Act::Start).map_or('a', |it| it.member);
+        let (time, since, absent) = self.longest_absence().unwrap_or_else(|| {
+            let fault = chance.pick(&[Fault::Pause, Fault::Suspend, Fault::Cut]);
+            let (time, at) = (chance.between(5, 50) * SECOND, chance.between(5, 25) * SECOND);
+            self.steps.push(Step { at, member: first, act: Act::Suffer(fault, time) });
+            (time, at, first)
+        });
+        let starts = self.steps.iter().filter(|it| it.act == Act::Start && it.member != absent);
+        for member in BTreeSet::from_iter(starts.map(|it| it.member)) {
+            let at = since + chance.between(0, time / 20) * 10;
+            let send = |to| Some(Act::Send { to, bytes: 20 });
+            let last = chance.pick(&[None, send(None), send(None), send(Some(absent))]);
+            let end = chance.pick(&[Act::Leave, Act::Leave, Act::Leave, Act::Detach, Act::Kill]);
+            let acts = last.into_iter().chain(chance.percent(90).then_some(end));
+            self.steps.extend(acts.map(|act| Step { at, member, act }));
+        }
+        self.steps.sort_by_key(|step| step.at);
+    }
+
+    fn add_backlog(&mut self, chance: &mut TestRng) {
+        let Some((time, since, absent)) = self.longest_absence() else { return };
         let starts = self.steps.iter().filter(|it| it.act == Act::Start && it.at < since);
         let others = Vec::from_iter(starts.map(|it| it.member).filter(|it| *it != absent));
         let member = chance.pick(&others);
