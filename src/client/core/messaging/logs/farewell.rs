@@ -10,11 +10,13 @@
 //! A farewell never changes a log's entries or positions. Any member can send one, so a false
 //! farewell must cost no more than a false gap.
 
+use std::ops::Range;
+
 use super::{
     LocalTime,
     receiver::LogReceiver,
     store::{MessageStore, SenderLog},
-    timing::{HISTORY_TIME, TRANSIT_TIME},
+    timing::{HISTORY_TIME, REPAIR_TIME, TRANSIT_TIME},
     view::{NodeView, SideMode},
 };
 use crate::{
@@ -34,10 +36,9 @@ struct AwaitedMessage {
     count: u64,
     /// `None` if the message stands for all that the service has forgotten.
     sender: Option<MemberId>,
-    /// For a forgotten message that has not come promptly: when this node's absence began. Having
-    /// the message does not show that the node has the earlier forgotten messages, unless it has
-    /// linked with a member that was running all that time.
-    absent_since: Option<LocalTime>,
+    /// Whether it is a forgotten message from this node's absence. A member that has joined since
+    /// can supply it, but not the earlier forgotten messages.
+    needs_witness: bool,
     told_at: LocalTime,
     /// When the message last seemed to be on its way.
     expected_at: LocalTime,
@@ -49,6 +50,9 @@ pub(super) struct FarewellWatch {
     awaited: Vec<AwaitedMessage>,
     /// The forgotten message that the service has last named. It repeats its list in each session.
     last_forgotten: Option<(MessageLogId, u64)>,
+    /// When this node was recently out of the chain, unless it has since linked with a *witness*: a
+    /// member that was running all that time.
+    unwitnessed: Option<Range<LocalTime>>,
 }
 
 impl FarewellWatch {
@@ -60,32 +64,39 @@ impl FarewellWatch {
         self.awaited.iter().map(|it| it.expected_at + LINK_DELIVERY_TIMEOUT).min()
     }
 
-    /// Takes the service's list. `absent_since` is set if this node was recently out of the chain.
+    /// Notes a period in which this node was paused, or had no neighbour.
+    pub(super) fn handle_absence(&mut self, period: Range<LocalTime>) {
+        let earlier = self.unwitnessed.take().filter(|it| period.start < it.end + HISTORY_TIME);
+        self.unwitnessed = Some(earlier.map_or(period.start, |it| it.start)..period.end);
+    }
+
+    /// Takes the service's list. Messages from before `owed_since` are ignored.
     pub(super) fn handle_news(
         &mut self,
         news: &FarewellNews,
-        absent_since: Option<LocalTime>,
+        owed_since: LocalTime,
         store: &MessageStore,
         view: &NodeView,
     ) {
-        // A node that has long been in the chain has had the messages of its first seconds. An
-        // allowance for drift would only make it report senders from before its start.
-        let owed_since = if absent_since.is_some() { view.owed_since } else { LocalTime::START };
         let date_of = |it: &HeldMessage| view.now.minus_millis(it.age_ms);
-        let is_owed = |it: &&HeldMessage| owed_since <= date_of(it) && it.log != view.own_log.0;
+        let is_owed = |it: &&HeldMessage| owed_since <= date_of(it);
         for it in news.held.iter().filter(is_owed) {
-            self.add(it, Some(MemberId::from_raw(it.sender)), None, view.now);
+            self.add(it, Some(MemberId::from_raw(it.sender)), false, view.now);
         }
-        if let Some(it) = news.forgotten.as_ref().filter(|it| owed_since <= date_of(it))
+        if let Some(it) = news.forgotten.as_ref().filter(is_owed)
             && let name = Some((MessageLogId(it.log), it.count))
             && std::mem::replace(&mut self.last_forgotten, name) != name
         {
-            let is_prompt = |log: &SenderLog| {
+            let has_come_promptly = |log: &SenderLog| {
                 it.count <= log.end.message()
                     && log.sent_at.is_some_and(|at| log.active_at <= at + TRANSIT_TIME)
             };
-            let was_there = store.get(MessageLogId(it.log)).is_some_and(is_prompt);
-            self.add(it, None, absent_since.filter(|_| !was_there), view.now);
+            // A node notices only after some time that it has been cut off.
+            let is_during =
+                |at: &Range<_>| (at.start - REPAIR_TIME..=at.end).contains(&date_of(it));
+            let needs_witness = self.unwitnessed.as_ref().is_some_and(is_during)
+                && !store.get(MessageLogId(it.log)).is_some_and(has_come_promptly);
+            self.add(it, None, needs_witness, view.now);
         }
     }
 
@@ -93,7 +104,7 @@ impl FarewellWatch {
         &mut self,
         &HeldMessage { log, count, .. }: &HeldMessage,
         sender: Option<MemberId>,
-        absent_since: Option<LocalTime>,
+        needs_witness: bool,
         now: LocalTime,
     ) {
         let log = MessageLogId(log);
@@ -101,14 +112,8 @@ impl FarewellWatch {
             |it: &AwaitedMessage| it.log == log && it.sender == sender && count <= it.count;
         if !self.awaited.iter().any(is_covered) {
             let (told_at, expected_at) = (now, now);
-            self.awaited.push(AwaitedMessage {
-                log,
-                count,
-                sender,
-                absent_since,
-                told_at,
-                expected_at,
-            });
+            let new = AwaitedMessage { log, count, sender, needs_witness, told_at, expected_at };
+            self.awaited.push(new);
         }
     }
 
@@ -134,21 +139,22 @@ impl FarewellWatch {
         store: &mut MessageStore,
         view: &NodeView,
     ) {
+        let is_witnessed = self.unwitnessed.take_if(|it| has_witness(it.start)).is_some();
         let is_whole = !view.has_side(SideMode::Waiting) && !view.has_side(SideMode::Broken);
+        let is_alone = view.is_confirmed_alone && !view.has_neighbour();
         self.awaited.retain_mut(|it| {
-            it.absent_since.take_if(|since| has_witness(*since));
+            it.needs_witness &= !is_witnessed;
             let (end, is_read) = store
                 .get(it.log)
                 .map_or((0, true), |log| (log.end.message(), log.delivered == log.end));
             let have = end.max(receiver.next_position(it.log, store).message());
-            if it.count <= have && it.absent_since.is_none() {
+            if it.log == view.own_log || it.count <= have && !it.needs_witness {
                 return false;
             }
             // A gap must follow the sender's messages that this node has.
             if !is_read || !is_whole && view.now < it.told_at + HISTORY_TIME {
                 it.expected_at = view.now;
             }
-            let is_alone = view.is_confirmed_alone && !view.has_neighbour();
             let is_due = is_alone && is_read || it.expected_at + LINK_DELIVERY_TIMEOUT <= view.now;
             match it.sender {
                 _ if !is_due => {}

@@ -164,6 +164,7 @@ impl ChainLogs {
         let was_paused = now >= self.now + 2 * TICK_INTERVAL;
         if was_paused || !self.view().has_neighbour() {
             self.absence = Some(self.absence.as_ref().map_or(self.now, |it| it.start)..now);
+            self.farewells.handle_absence(self.now..now);
         }
         self.absence.take_if(|it| it.end + HISTORY_TIME <= now);
         self.now = now;
@@ -707,8 +708,10 @@ impl ChainLogs {
     }
 
     pub(crate) fn handle_farewells(&mut self, news: &FarewellNews) {
-        let absent_since = self.absence.as_ref().map(|it| it.start);
-        self.farewells.handle_news(news, absent_since, &self.store, &self.view());
+        // A node that has long been in the chain has had the messages of its first seconds. An
+        // allowance for drift would only make it report senders from before its start.
+        let owed_since = if self.absence.is_some() { self.owed_since } else { LocalTime::START };
+        self.farewells.handle_news(news, owed_since, &self.store, &self.view());
         self.settle_farewells();
     }
 
