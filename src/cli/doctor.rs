@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use emnetchain_client::{CheckStatus, Diagnosis, diagnose, diagnose_web};
 use emnetchain_common::{
     base::{
+        plaintext::split_insecure,
         sanitise::{escaped, plain},
         web_url::WebSocketUrl,
     },
@@ -19,9 +20,6 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     let url = args.url.to_string_lossy();
     let options = joining::options(&args.access)?;
     let access_token = joining::access_token(&args.access)?;
-    if args.join {
-        joining::warn_of_plaintext_token(&url, [&options.token, &access_token]);
-    }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| Failure::internal(format!("cannot start: {error}")))?;
     let findings = match web_url(&url, args)? {
@@ -51,7 +49,7 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
 fn web_url(url: &str, args: &DoctorArgs) -> Result<Option<WebSocketUrl>, Failure> {
     let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
     match (matches!(scheme.as_deref(), Some("ws" | "wss")), args.join, &args.origin) {
-        (true, false, _) => url.parse().map(Some).map_err(Failure::usage),
+        (true, false, _) => split_insecure(url).0.parse().map(Some).map_err(Failure::usage),
         (true, true, _) => Err(Failure::usage("--join needs an emnet:// or emnets:// URL")),
         (false, _, Some(_)) => Err(Failure::usage("--origin needs a ws:// or wss:// URL")),
         (false, _, None) => Ok(None),

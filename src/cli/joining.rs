@@ -1,13 +1,9 @@
 //! Joins a chain for the commands that are nodes, and leaves it when they are done.
 
-use std::{net::IpAddr, time::Duration};
+use std::time::Duration;
 
-use emnetchain_client::client::{ChainBuilder, CloseMode, Node, NodeOptions, Scheme, ServiceUrl};
-use emnetchain_common::platform::{
-    console::{Exit, complain},
-    secrets::read_token,
-    signals,
-};
+use emnetchain_client::client::{ChainBuilder, CloseMode, Node, NodeOptions};
+use emnetchain_common::platform::{console::Exit, secrets::read_token, signals};
 use emnetchain_service::telemetry::logging::{self, LogFormat};
 
 use super::{
@@ -34,7 +30,6 @@ pub(super) fn run_node(
     let name = name.unwrap_or_else(|| format!("node-{}", std::process::id()));
     let options = NodeOptions { name: name.clone(), ..options(&args.access)? };
     let access_token = access_token(&args.access)?;
-    warn_of_plaintext_token(&url, [&options.token, &access_token]);
     let builder = Node::builder(&url).options(options);
     let builder = builder.direct_links(!args.no_direct_links).access_token(access_token);
     let builder = args.room.iter().fold(builder, ChainBuilder::room);
@@ -72,40 +67,10 @@ pub(super) fn access_token(args: &AccessArgs) -> Result<String, Failure> {
     Ok(token.unwrap_or_default())
 }
 
-pub(super) fn warn_of_plaintext_token(url: &str, tokens: [&str; 2]) {
-    if tokens != ["", ""] && is_plaintext_remote(url) {
-        complain(&format!("the token is sent to {url} in plaintext; use emnets:// to protect it"));
-    }
-}
-
-/// Returns whether traffic to the service crosses a network without TLS.
-fn is_plaintext_remote(urls: &str) -> bool {
-    urls.split(',').flat_map(str::parse).any(|url: ServiceUrl| {
-        let host = &url.chain.host;
-        let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
-        url.scheme != Scheme::Secure && !is_local
-    })
-}
-
 /// Ends the process at a second stop signal, or some time after the first. The main thread cannot
 /// while it is blocked in a write.
 async fn exit_if_stuck() {
     signals::stopped().await;
     let _ = tokio::time::timeout(STOP_TIMEOUT, signals::stopped()).await;
     std::process::exit(Exit::Unavailable as i32);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_token_is_safe_with_tls_and_on_this_machine() {
-        for url in ["emnet://chain.example", "chain.example/blue", "localhost,ws://192.0.2.7:1"] {
-            assert!(is_plaintext_remote(url), "{url}");
-        }
-        for url in ["emnets://chain.example", "127.0.0.1", "emnet://localhost", "emnet://[::1]:9"] {
-            assert!(!is_plaintext_remote(url), "{url}");
-        }
-    }
 }

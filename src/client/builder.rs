@@ -54,6 +54,7 @@ pub struct ChainBuilder {
     pub(super) room: Option<String>,
     pub(super) seats: Option<u16>,
     pub(super) is_quick_match: bool,
+    pub(super) is_room_secret: bool,
     pub(super) options: NodeOptions,
     transport: TransportOptions,
     excluded: Vec<IpNetwork>,
@@ -92,6 +93,7 @@ impl Node {
             room: None,
             seats: None,
             is_quick_match: false,
+            is_room_secret: false,
             options: NodeOptions::default(),
             transport: TransportOptions::default(),
             excluded: Vec::new(),
@@ -190,7 +192,8 @@ impl ChainBuilder {
     }
 
     /// Sets the access token: a JWT from the application's back end, which admits one user to one
-    /// chain. `emnet://` sends it in plaintext. See also [`NodeSender::set_access_token`].
+    /// chain. Like a [shared token](NodeOptions::token), it needs TLS to reach a public address.
+    /// See also [`NodeSender::set_access_token`].
     pub fn access_token(self, token: impl AsRef<str>) -> Self {
         Self { access_token: Secret(trim(token.as_ref()).to_owned()), ..self }
     }
@@ -341,6 +344,10 @@ impl ChainBuilder {
         Self { event_queue_bytes, ..self }
     }
 
+    pub(super) fn has_token(&self) -> bool {
+        !trim(&self.options.token).is_empty() || !self.access_token.0.is_empty()
+    }
+
     /// Creates the core, and the channels between it and the application's handles.
     pub(super) fn assemble(
         self,
@@ -371,6 +378,7 @@ impl ChainBuilder {
             departures: Default::default(),
             key,
             room: OnceLock::new(),
+            may_send_token: OnceLock::new(),
             link_stats: Mutex::default(),
             rejected: Default::default(),
             reader,

@@ -17,6 +17,8 @@ pub use base::{clock, limits};
 pub use client::target::check_url;
 // For the command line. They are exported here because all of `client` is public API.
 #[cfg(feature = "tools")]
+pub use client::target::with_secret_room;
+#[cfg(feature = "tools")]
 pub use client::{
     doctor::{CheckStatus, Diagnosis, diagnose, diagnose_web},
     io::tls::TlsClient,

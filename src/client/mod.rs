@@ -53,9 +53,10 @@
 //! can read it. A node that forwards a message can still drop or delay it.
 //!
 //! Members that link to this node learn its public address; see [`ChainBuilder::direct_links`].
-//! Over `emnet://`, an attacker on the path to the service can read the node's secret and token,
-//! and replace the keys. `emnets://` prevents this. It trusts the system's certificate authorities,
-//! or the certificates in [`NodeOptions::ca`].
+//! Over `emnet://`, an attacker on the path to the service can read the node's secret, and replace
+//! the keys. `emnets://` prevents this. It trusts the system's certificate authorities, or the
+//! certificates in [`NodeOptions::ca`]. A [token](NodeOptions::token) is not sent to a public
+//! address without it.
 //!
 //! # Logs
 //!
@@ -122,7 +123,7 @@ pub use crate::base::{
 #[cfg(feature = "tools")]
 #[doc(hidden)]
 pub use self::io::linkless;
-use crate::base::sanitise::shorten;
+use crate::base::{plaintext::NeedsTls, sanitise::shorten};
 
 /// An error from joining a chain. An unreachable service is not an error: the node keeps retrying,
 /// and reports the cause in [`Status::trouble`].
@@ -154,7 +155,14 @@ pub enum JoinFailed {
     /// The name, the data and the token are far too long. The value is their encoded size.
     #[error("name, data and token take {0} bytes; their limits are 32, 256 and 128 bytes")]
     TooMuch(usize),
-    /// No usable certificate authority was found, or `ca` was set for a URL without TLS.
+    /// No usable certificate authority was found. Or the URL does not use TLS, although `ca` is set
+    /// or a [token](NodeOptions::token) would be sent to a public address.
     #[error("{0}")]
     Trust(String),
+}
+
+impl JoinFailed {
+    fn needs_tls(refusal: NeedsTls) -> Self {
+        Self::Trust(refusal.to_string())
+    }
 }

@@ -23,7 +23,9 @@ pub struct NodeOptions {
     /// Application data of at most 256 bytes, which the neighbours and the member list show.
     pub data: String,
     /// The chain's shared token, of at most 128 bytes, if its join policy requires a token.
-    /// `emnet://` sends it in plaintext; `emnets://` encrypts it.
+    ///
+    /// Without TLS, a token is sent only to loopback and private addresses. For a public address
+    /// the join fails, unless the URL begins with `emnets://` or has the query `?insecure`.
     pub token: String,
     /// A PEM file of CA certificates to trust instead of the system's. Only valid with `emnets://`.
     pub ca: Option<PathBuf>,

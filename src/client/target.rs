@@ -15,6 +15,14 @@ pub fn check_url(builder: &ChainBuilder) -> Result<(), UrlError> {
     builder.urls().map(drop)
 }
 
+/// Protects the room's name like a token, so that it crosses no public network without TLS. This is
+/// for the command line, whose file transfers are private because nobody can guess that name.
+#[cfg(feature = "tools")]
+pub fn with_secret_room(mut builder: ChainBuilder) -> ChainBuilder {
+    builder.is_room_secret = true;
+    builder
+}
+
 impl ChainBuilder {
     /// Returns at least one URL, each with the name that CONNECT asks for.
     pub(super) fn urls(&self) -> Result<Vec<ServiceUrl>, UrlError> {
@@ -25,13 +33,16 @@ impl ChainBuilder {
             let url = self.with_seats(ServiceUrl::with_room(text, self.room.as_deref())?)?;
             let fault = match urls.first() {
                 Some(first) if first.scheme != url.scheme => Some(UrlErrorKind::ListSchemes),
+                Some(first) if first.is_insecure != url.is_insecure => {
+                    Some(UrlErrorKind::ListInsecure)
+                }
                 Some(first) if first.name != url.name => Some(UrlErrorKind::ListRooms),
                 _ => (urls.len() == ADDRESSES_MAX).then_some(UrlErrorKind::LongList),
             };
             if let Some(fault) = fault {
                 return Err(UrlError::new(text.trim(), fault));
             }
-            urls.push(url);
+            urls.push(ServiceUrl { is_name_secret: self.is_room_secret, ..url });
         }
         Ok(urls)
     }
@@ -83,6 +94,7 @@ mod tests {
         for (list, text) in [
             ("a/duel,b", "\"b\" names another room than the first URL"),
             ("emnets://a,b", "\"b\" has another scheme than the first URL"),
+            ("a,b?insecure", "all need it, or none"),
             ("a,", "names no host"),
             ("emnet://ada:pass,word@a", "\"…@a\" has user info"),
             (&["a"; super::ADDRESSES_MAX + 1].join(","), "is one URL too many"),

@@ -10,6 +10,7 @@ use crate::base::{
     host_port::{self, HostPortError},
     ids::ChainName,
     limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX},
+    plaintext::{INSECURE, PlaintextSecret},
     sanitise::shorten,
 };
 
@@ -28,6 +29,7 @@ const REFLECTOR_PORT: u16 = 3478;
 /// | `emnet://chain.example:9001/blue` | the room `blue`, at another port |
 /// | `…?udp=stun.example:3478` | another STUN server |
 /// | `emnets://chain.example` | with TLS |
+/// | `emnet://chain.example?insecure` | sends tokens without TLS, even to a public address |
 /// | `ws://chain.example:8081/blue`, `wss://…` | a web page's URL; as `emnet://` and `emnets://` |
 ///
 /// As in a web page, `ws://` and `wss://` default to the ports 80 and 443. But the node does not
@@ -46,6 +48,10 @@ pub struct ServiceUrl {
     pub name: String,
     /// The protocol.
     pub scheme: Scheme,
+    /// Whether it has `?insecure`.
+    pub(super) is_insecure: bool,
+    /// Whether the room's name is protected like a token.
+    pub(super) is_name_secret: bool,
 }
 
 /// The protocol that a URL asks for.
@@ -92,11 +98,13 @@ pub(super) enum UrlErrorKind {
     ListRooms,
     #[error("has another scheme than the first URL of its list")]
     ListSchemes,
+    #[error("differs in ?{INSECURE} from the first URL of its list; all need it, or none")]
+    ListInsecure,
     #[error("is one URL too many for a list, which has at most {ADDRESSES_MAX}")]
     LongList,
     #[error("has port 0")]
     PortZero,
-    #[error("has an option other than udp=")]
+    #[error("has an option other than udp= and {INSECURE}")]
     UnknownOption,
     #[error("has an IPv6 address without brackets")]
     Brackets,
@@ -146,6 +154,7 @@ impl UrlErrorKind {
             Self::ListRooms | Self::ListSchemes | Self::LongList => {
                 "emnet://a.example/blue,emnet://b.example/blue"
             }
+            Self::ListInsecure => "emnet://a.example?insecure,emnet://b.example?insecure",
             Self::MatchWithoutSeats => "seats=4",
             Self::UnknownOption | Self::RepeatedOption => "emnet://chain.example?udp=:3478",
             Self::Brackets => "emnet://chain.example or emnet://[2001:db8::1]:8081",
@@ -186,6 +195,13 @@ impl ServiceUrl {
         }
     }
 
+    /// Returns the secret of a CONNECT that must stay on private networks, if it has one.
+    pub(super) fn plaintext_secret(&self, has_token: bool) -> Option<PlaintextSecret> {
+        let name = self.is_name_secret.then_some(PlaintextSecret::ROOM_NAME);
+        let secret = has_token.then_some(PlaintextSecret::TOKEN).or(name);
+        secret.filter(|_| self.scheme == Scheme::Plain && !self.is_insecure)
+    }
+
     fn parse(url: &str) -> Result<Self, UrlErrorKind> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
         // Empty user info and an empty fragment carry no information.
@@ -220,7 +236,8 @@ impl ServiceUrl {
             return Err(UrlErrorKind::PortZero);
         }
         let mut udp = None;
-        for option in options.split('&').filter(|option| !option.is_empty()) {
+        let is_insecure = options.split('&').any(|option| option == INSECURE);
+        for option in options.split('&').filter(|option| !["", INSECURE].contains(option)) {
             let value = match option.split_once('=') {
                 Some(("udp", value)) => value,
                 Some(("dis", _)) => continue, // a node needs no repair server
@@ -239,7 +256,7 @@ impl ServiceUrl {
         }
         let udp =
             udp.unwrap_or_else(|| HostPort { host: chain.host.clone(), port: REFLECTOR_PORT });
-        Ok(Self { chain, udp, name: name.to_owned(), scheme })
+        Ok(Self { chain, udp, name: name.to_owned(), scheme, is_insecure, is_name_secret: false })
     }
 }
 
@@ -322,6 +339,17 @@ mod tests {
     }
 
     #[test]
+    fn only_tls_or_insecure_lets_a_token_go_anywhere() {
+        let secret = |url: &str| url.parse::<ServiceUrl>().unwrap().plaintext_secret(true);
+        for url in ["a", "ws://a/insecure", "a?udp=insecure"] {
+            assert_eq!(secret(url), Some(PlaintextSecret::TOKEN), "{url}");
+        }
+        for url in ["emnets://a", "a?insecure", "ws://a/b?insecure", "a?udp=:9&insecure"] {
+            assert_eq!(secret(url), None, "{url}");
+        }
+    }
+
+    #[test]
     fn a_wrong_url_is_told_with_a_right_one() {
         for (url, fault) in [
             ("", "names no host"),
@@ -335,6 +363,7 @@ mod tests {
             ("::1", "without brackets"),
             ("a?dis", "has an option"),
             ("a?tcp=b", "has an option"),
+            ("a?insecure=false", "has an option"),
             ("a/b/c", "has an invalid room name"),
             ("a/café", "ASCII letters"),
             ("a/my room", "write it like emnet://chain.example/ada.notes"),

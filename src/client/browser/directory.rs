@@ -8,7 +8,10 @@ use std::{
 };
 
 use crate::{
-    base::web_url::WebSocketUrl,
+    base::{
+        plaintext::{INSECURE, NeedsTls, PlaintextSecret, split_insecure},
+        web_url::WebSocketUrl,
+    },
     client::{
         core::network::PageNetwork,
         url::{ADDRESSES_MAX, HostPort, Scheme, ServiceUrl},
@@ -34,8 +37,8 @@ pub enum PageUrlError {
     /// One is invalid.
     #[error(
         "write the URL like ws://127.0.0.1:8081/ROOM or wss://chain.example/ROOM, without a \
-         query or a final slash, and with only ASCII letters, digits, `-`, `.` and `_` in the \
-         room's name"
+         final slash or a query other than ?{INSECURE}, and with only ASCII letters, digits, `-`, \
+         `.` and `_` in the room's name"
     )]
     Form,
     /// There are none, or too many.
@@ -44,6 +47,9 @@ pub enum PageUrlError {
     /// They name different chains.
     #[error("all URLs must end in the same room's name")]
     Chains,
+    /// Only some have `?insecure`.
+    #[error("all URLs need ?{INSECURE}, or none")]
+    Insecure,
 }
 
 /// What a page knows of the instances.
@@ -51,6 +57,8 @@ pub enum PageUrlError {
 pub(super) struct InstanceDirectory {
     given: Vec<WebSocketUrl>,
     advertised: Vec<WebSocketUrl>,
+    /// Whether the given URLs have `?insecure`, which also covers the advertised ones.
+    is_insecure: bool,
     /// The one that has last sent HELLO.
     current: Option<WebSocketUrl>,
     seen: Option<IpAddr>,
@@ -69,7 +77,23 @@ impl InstanceDirectory {
         if services.iter().any(|other| other.name != service.name) {
             return Err(PageUrlError::Chains);
         }
-        Ok((Self { given, ..Self::default() }, service.clone()))
+        let is_insecure = service.is_insecure;
+        if services.iter().any(|other| other.is_insecure != is_insecure) {
+            return Err(PageUrlError::Insecure);
+        }
+        Ok((Self { given, is_insecure, ..Self::default() }, service.clone()))
+    }
+
+    /// Checks that at least one of the given URLs may get a token.
+    pub(super) fn check_token(&self) -> Result<(), NeedsTls> {
+        if self.given.iter().any(|url| self.may_send_token(url)) {
+            return Ok(());
+        }
+        PlaintextSecret::PAGE_TOKEN.check(&self.given[0].host)
+    }
+
+    fn may_send_token(&self, to: &WebSocketUrl) -> bool {
+        to.is_secure || self.is_insecure || PlaintextSecret::PAGE_TOKEN.check(&to.host).is_ok()
     }
 
     /// Takes the addresses in a message from the instance at `from`. Returns whether it has any.
@@ -100,8 +124,9 @@ impl InstanceDirectory {
     }
 
     /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
-    pub(super) fn candidates(&self, tried: &[SocketAddr]) -> Vec<WebSocketUrl> {
-        let urls = distinct(self.given.iter().chain(&self.advertised));
+    pub(super) fn candidates(&self, tried: &[SocketAddr], has_token: bool) -> Vec<WebSocketUrl> {
+        let all = self.given.iter().chain(&self.advertised);
+        let urls = distinct(all.filter(|url| !has_token || self.may_send_token(url)));
         let mut urls = Vec::from_iter(urls.into_iter().map(|url| {
             let last_tried = tried.iter().position(|at| *at == address_of(&url));
             ((last_tried, !self.given.contains(&url), getrandom::u32().ok()), url)
@@ -150,7 +175,8 @@ fn distinct<'a>(urls: impl Iterator<Item = &'a WebSocketUrl>) -> Vec<WebSocketUr
 
 /// Splits the chain's name off a WebSocket URL. A native node's URL stands for its chain port.
 fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
-    let Ok(mut url) = text.parse::<WebSocketUrl>() else {
+    let (without_query, is_insecure) = split_insecure(text);
+    let Ok(mut url) = without_query.parse::<WebSocketUrl>() else {
         let service: ServiceUrl = text.parse().ok()?;
         let url =
             WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure)?;
@@ -160,7 +186,7 @@ fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
     let name = Some(url.take_chain_name()).filter(|name| !name.is_empty() || url.path == "/")?;
     let scheme = if url.is_secure { "emnets" } else { "emnet" };
     let service = format!("{scheme}://{}/{name}", url.authority()).parse().ok()?;
-    Some((url, service))
+    Some((url, ServiceUrl { is_insecure, ..service }))
 }
 
 /// The instance's own host comes first: behind a NAT or a proxy, it knows only its port.
@@ -198,13 +224,47 @@ mod tests {
     }
 
     #[test]
+    fn a_token_goes_only_to_urls_that_are_private_or_secure() {
+        for (urls, is_allowed) in [
+            (&["ws://a.example/blue"][..], false),
+            (&["emnet://192.0.2.1/blue"], false),
+            (&["ws://a.example/blue?insecure"], true),
+            (&["emnet://a.example/blue?insecure"], true),
+            (&["wss://a.example/blue"], true),
+            (&["ws://a.example", "ws://[::1]"], true),
+        ] {
+            assert_eq!(directory(urls).unwrap().0.check_token().is_ok(), is_allowed, "{urls:?}");
+        }
+        assert!(matches!(directory(&["ws://a?insecure", "ws://b"]), Err(PageUrlError::Insecure)));
+    }
+
+    #[test]
+    fn a_token_does_not_follow_the_service_to_a_public_url() {
+        let hosts = |url, has_token| {
+            let (mut directory, _) = directory(&[url]).unwrap();
+            let own = directory.given[0].clone();
+            let servers = &["b.example:1", "wss://c.example", "10.0.0.4:1"].map(String::from);
+            directory.learn(&own, &ServerUpdate::Move { servers, within: 0.0 });
+            let urls = directory.candidates(&[], has_token);
+            let mut hosts = Vec::from_iter(urls.into_iter().map(|it| it.host));
+            hosts.sort();
+            hosts.join(" ")
+        };
+        assert_eq!(hosts("ws://a", true), "10.0.0.4 a c.example");
+        for all in [hosts("ws://a", false), hosts("ws://a?insecure", true)] {
+            assert_eq!(all, "10.0.0.4 a b.example c.example");
+        }
+    }
+
+    #[test]
     fn an_instance_that_has_failed_comes_last_and_none_is_less_secure() {
         let (mut directory, _) = directory(&["wss://a/blue"]).unwrap();
         let own = directory.given[0].clone();
         let servers = &["ws://b", "c:8081", "wss://a/", "no url"].map(String::from);
         assert!(directory.learn(&own, &ServerUpdate::Move { servers, within: 0.0 }));
-        let order =
-            |tried| Vec::from_iter(directory.candidates(tried).into_iter().map(|it| it.host));
+        let order = |tried| {
+            Vec::from_iter(directory.candidates(tried, false).into_iter().map(|it| it.host))
+        };
         let tried = [address_of(&own)];
         assert_eq!([order(&[]), order(&tried)], [["a", "c"], ["c", "a"]]);
     }

@@ -58,7 +58,7 @@ impl ChainBuilder {
     /// random: its first 16 bytes are the node's secret, and the others make its key.
     ///
     /// # Errors
-    /// If the URLs or the options are invalid.
+    /// If the URLs or the options are invalid, or a token would cross a public network without TLS.
     pub fn join_from_page<Io: PageIo>(
         self,
         urls: &[String],
@@ -67,6 +67,10 @@ impl ChainBuilder {
     ) -> Result<PageNode<impl Future<Output = ()> + use<Io>>, PageJoinError> {
         let (directory, service) = InstanceDirectory::new(urls)?;
         let service = self.with_seats(service).map_err(JoinFailed::from)?;
+        let may_send_token = match directory.check_token() {
+            Err(refusal) if self.has_token() => return Err(JoinFailed::needs_tls(refusal).into()),
+            verdict => verdict.is_ok(),
+        };
         let secret = u128::from_be_bytes(*identity.first_chunk().expect("it is long enough"));
         let seed = *identity.last_chunk().expect("it is long enough");
         let identity = self.options.identity_with(&service.name, format!("{secret:032x}"), seed)?;
@@ -80,6 +84,7 @@ impl ChainBuilder {
             (sink, reader),
             suspends_by_wall_clock(),
         )?;
+        driver.shared.may_send_token.get_or_init(|| may_send_token);
         let (inputs, reports) = mpsc::unbounded_channel();
         let task = PageTask::new(driver, directory, io).run(reports);
         Ok(PageNode { node: Node { sender, events, close }, inputs, task })

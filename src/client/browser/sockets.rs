@@ -90,9 +90,10 @@ impl PageSockets {
         &mut self,
         connection: ConnectionId,
         tried: Vec<SocketAddr>,
+        has_token: bool,
         request: String,
     ) {
-        let remaining = VecDeque::from(self.directory.candidates(&tried));
+        let remaining = VecDeque::from(self.directory.candidates(&tried, has_token));
         let (is_only_url, deadline) = (remaining.len() == 1, clock::now());
         let decoder = Decoder::new(Dialect::Seed);
         let dial = SessionDial { connection, remaining, tried, is_only_url, deadline, decoder };

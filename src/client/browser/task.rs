@@ -104,8 +104,8 @@ impl<Io: PageIo> PageTask<Io> {
     fn execute(&mut self, action: Action) {
         let Self { driver, sockets, io, .. } = self;
         match action {
-            Action::Connect { connection, tried, request, .. } => {
-                sockets.connect(connection, tried, request);
+            Action::Connect { connection, tried, has_token, request, .. } => {
+                sockets.connect(connection, tried, has_token, request);
             }
             Action::Write { connection, request } => {
                 sockets.write(sockets.of_session(connection), request.as_bytes(), io);

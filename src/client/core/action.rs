@@ -26,6 +26,8 @@ pub(crate) enum Action {
         to: Vec<HostPort>,
         tried: Vec<SocketAddr>,
         is_v4: bool,
+        /// Whether this or a later request on the connection may contain a token.
+        has_token: bool,
         request: String,
     },
     /// Close a connection.

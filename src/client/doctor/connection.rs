@@ -15,6 +15,7 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::finding::quote;
 use crate::{
+    base::plaintext::{NeedsTls, PlaintextSecret},
     client::io::{
         proxy::{self, HttpProxy},
         tls::{TlsClient, TlsConnectError},
@@ -64,6 +65,8 @@ pub(super) struct DoctorConnection {
     decoder: Decoder,
     read_bytes: u64,
     pub(super) local_ip: IpAddr,
+    /// The host that it leads to, and its peer, which differ in a tunnel.
+    hops: [String; 2],
     /// Whether it runs through the HTTP proxy.
     pub(super) is_tunnelled: bool,
     /// The chain that the instance presented; empty without TLS.
@@ -80,9 +83,11 @@ impl DoctorConnection {
             let (stream, is_tunnelled) =
                 proxy::connect(address.at, direct, address.proxy.as_ref()).await?;
             stream.set_nodelay(true)?;
-            Ok((stream.local_addr()?.ip(), stream, is_tunnelled))
+            Ok((stream.local_addr()?.ip(), stream.peer_addr()?.ip(), stream, is_tunnelled))
         };
-        let (local_ip, stream, is_tunnelled) = connect.await.map_err(StepError::Connect)?;
+        let (local_ip, peer, stream, is_tunnelled) = connect.await.map_err(StepError::Connect)?;
+        let target = address.proxy.as_ref().map(|proxy| proxy.target(address.at).host);
+        let hops = [target.unwrap_or_else(|| peer.to_string()), peer.to_string()];
         let (stream, certificates): (Box<dyn ByteStream>, _) = match &address.tls {
             None => (Box::new(stream), Vec::new()),
             Some((tls, host)) => {
@@ -95,7 +100,12 @@ impl DoctorConnection {
             }
         };
         let (stream, decoder) = (BufReader::new(stream), Decoder::new(Dialect::Seed));
-        Ok(Self { stream, decoder, read_bytes: 0, local_ip, is_tunnelled, certificates })
+        Ok(Self { stream, decoder, read_bytes: 0, local_ip, hops, is_tunnelled, certificates })
+    }
+
+    /// Checks that the connection stays on private networks.
+    pub(super) fn check_route(&self, secret: PlaintextSecret) -> Result<(), NeedsTls> {
+        self.hops.iter().try_for_each(|host| secret.check(host))
     }
 
     /// Sends a request, and waits for the message named `awaited`.

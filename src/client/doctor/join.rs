@@ -10,7 +10,7 @@ use super::{
     relay::{self, RelaySurvey},
 };
 use crate::{
-    base::clock,
+    base::{clock, plaintext::PlaintextSecret},
     client::options::{node_keys, random_bytes},
     wire::{
         room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, ROOM_FULL, TOKEN_EXPIRED},
@@ -33,7 +33,7 @@ pub(super) enum TrialChain {
     /// One with a random name, so that no member of a real chain notices.
     Temporary,
     /// The URL's chain. An empty name or token is omitted.
-    Named { name: String, token: String, access_token: String },
+    Named { name: String, token: String, access_token: String, secret: Option<PlaintextSecret> },
 }
 
 /// Returns the findings about joining, and what is known of the relay.
@@ -60,6 +60,12 @@ pub(super) async fn check(
             return (vec![finding], RelaySurvey::new(at));
         }
     };
+    if let TrialChain::Named { secret: Some(secret), .. } = chain
+        && let Err(refusal) = connection.check_route(secret)
+    {
+        let advice = "for emnets://, the instances need --client-tls-cert";
+        return (vec![topic.fail(refusal, advice)], RelaySurvey::new(at));
+    }
     let sent_at = clock::now();
     let welcome = connection.ask_lines(&request, "WELCOME", WELCOME_TIMEOUT).await;
     let millis = clock::now().duration_since(sent_at).as_millis();
@@ -93,7 +99,7 @@ fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String
     let (tail, head) = (bind()?, bind()?);
     let (chain, [token, access_token]) = match chain {
         TrialChain::Temporary => (format!("doctor-{:016x}", getrandom::u64()?), Default::default()),
-        TrialChain::Named { name, token, access_token } => {
+        TrialChain::Named { name, token, access_token, .. } => {
             (name.clone(), [token, access_token].map(String::clone))
         }
     };

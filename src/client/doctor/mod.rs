@@ -242,7 +242,8 @@ impl Doctor {
         if joins_own_chain {
             let (name, [token, access_token]) =
                 (self.service.name.clone(), tokens.map(str::to_owned));
-            return TrialChain::Named { name, token, access_token };
+            let secret = self.service.plaintext_secret(tokens != ["", ""]);
+            return TrialChain::Named { name, token, access_token, secret };
         }
         if tokens != ["", ""] {
             let detail = "the token was not checked, as that means joining the chain";
@@ -256,7 +257,8 @@ impl Doctor {
         self.findings.extend(instances.iter().filter_map(GreetedInstance::check_certificate));
         if self.service.scheme == Scheme::Plain {
             self.findings.push(DoctorCheck::Tls.of(&self.service.chain).skip(
-                "not used: an on-path attacker could read tokens and replace neighbours' keys",
+                "not used: an on-path attacker could replace neighbours' keys, and nodes send no \
+                 token to a public address",
                 "on the internet, use emnets://, for which the instances need --client-tls-cert",
             ));
         }

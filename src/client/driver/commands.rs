@@ -62,6 +62,9 @@ pub(crate) struct NodeShared {
     pub(crate) key: MemberKey,
     /// Set before the status has an id. A node never changes its room.
     pub(crate) room: OnceLock<String>,
+    /// Whether the node's URL protects a token, or leads to a private address. It is set as soon
+    /// as that is known.
+    pub(crate) may_send_token: OnceLock<bool>,
     /// The members that have a link of their own. Their queued bytes are in `send_budget`.
     pub(crate) link_stats: Mutex<BTreeMap<MemberId, LinkStats>>,
     /// Frames that were dropped for a wrong signature or seal.

@@ -18,7 +18,11 @@ use tokio::{
 
 use super::{handshakes::SlowHandshakes, proxy::HttpProxy, resolver::Resolver, tls::TlsClient};
 use crate::{
-    base::{clock, limits::JUNK_BYTES_MAX},
+    base::{
+        clock,
+        limits::JUNK_BYTES_MAX,
+        plaintext::{NeedsTls, PlaintextSecret},
+    },
     client::{
         core::{Input, action::ConnectionId, service::Alternatives},
         event::Trouble,
@@ -52,6 +56,8 @@ pub(super) struct Destination {
     pub(super) is_v4: bool,
     /// Set if the connection uses TLS.
     pub(super) tls: Option<TlsClient>,
+    /// Set if the connection would reveal a secret, and so must stay on private networks.
+    pub(super) secret: Option<PlaintextSecret>,
     pub(super) proxy: Option<HttpProxy>,
     pub(super) handshakes: SlowHandshakes,
 }
@@ -85,8 +91,8 @@ impl PendingDial {
     }
 
     pub(super) fn is_for(&self, wanted: &Destination) -> bool {
-        let Destination { to, tried, is_v4, .. } = &self.destination;
-        (to, tried, *is_v4) == (&wanted.to, &wanted.tried, wanted.is_v4)
+        let Destination { to, tried, is_v4, secret, .. } = &self.destination;
+        (to, tried, *is_v4, *secret) == (&wanted.to, &wanted.tried, wanted.is_v4, wanted.secret)
     }
 }
 
@@ -124,6 +130,11 @@ pub(super) async fn run_connection(
                     }
                 },
             }
+            None
+        }
+        Err(error) if error.get_ref().is_some_and(|cause| cause.is::<NeedsTls>()) => {
+            let trouble = Trouble::new(format!("{}: {error}", destination.to[0]));
+            let _ = reports.send(Input::Rejected { connection, trouble }).await;
             None
         }
         Err(error) => Some(format!("{}: {error}", destination.to[0])),
@@ -189,8 +200,29 @@ impl Destination {
         }
     }
 
-    /// Returns the first of staggered connections (RFC 8305), or the last error.
+    /// Connects to one of the addresses that may get the node's secret.
     async fn race(
+        &self,
+        addresses: &[(SocketAddr, usize)],
+        proxy: Option<&HttpProxy>,
+    ) -> io::Result<Dialled> {
+        let Some(secret) = self.secret else { return self.race_all(addresses, proxy).await };
+        let check = |at| secret.check(proxy.map_or(HostPort::of(at), |it| it.target(at)).host);
+        let private = Vec::from_iter(addresses.iter().copied().filter(|it| check(it.0).is_ok()));
+        let dialled = self.race_all(&private, proxy).await.map_err(|error| {
+            match addresses.iter().find_map(|(at, _)| check(*at).err()) {
+                Some(refusal) if private.is_empty() => io::Error::other(refusal),
+                Some(refusal) => io::Error::new(error.kind(), format!("{error}; {refusal}")),
+                None => error,
+            }
+        })?;
+        // With a tunnel, the peer is the proxy, and the way there must be private too.
+        secret.check(dialled.stream.peer_addr()?.ip()).map_err(io::Error::other)?;
+        Ok(dialled)
+    }
+
+    /// Returns the first of staggered connections (RFC 8305), or the last error.
+    async fn race_all(
         &self,
         addresses: &[(SocketAddr, usize)],
         proxy: Option<&HttpProxy>,
@@ -311,9 +343,10 @@ mod tests {
     fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
         let (to, resolver) = (to.to_vec(), Resolver::default());
-        let (tried, tls, proxy) = (Vec::new(), None, None);
+        let (tried, tls, secret, proxy) = (Vec::new(), None, None, None);
         let handshakes = SlowHandshakes::default();
-        let destination = Destination { to, tried, resolver, is_v4: true, tls, proxy, handshakes };
+        let destination =
+            Destination { to, tried, resolver, is_v4: true, tls, secret, proxy, handshakes };
         let hosts = [0, 1, 2].map(|index| destination.host(index, ([192, 0, 2, 1], 1).into()));
         assert_eq!(hosts, ["a.test", "a.test", "b.test"]);
     }

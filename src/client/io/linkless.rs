@@ -110,11 +110,20 @@ impl LinklessNodes {
             for action in actions {
                 #[expect(clippy::wildcard_enum_match_arm, reason = "other actions are for links")]
                 match action {
-                    Action::Connect { connection, to, tried, is_v4, request } => {
+                    Action::Connect { connection, to, tried, is_v4, has_token, request } => {
                         let (tls, resolver) = (tls.clone(), self.resolver.clone());
                         let handshakes = handshakes.clone();
-                        let proxy = None;
-                        let to = Destination { to, tried, resolver, is_v4, tls, proxy, handshakes };
+                        let (secret, proxy) = (url.plaintext_secret(has_token), None);
+                        let to = Destination {
+                            to,
+                            tried,
+                            resolver,
+                            is_v4,
+                            tls,
+                            secret,
+                            proxy,
+                            handshakes,
+                        };
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }

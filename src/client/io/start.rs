@@ -30,7 +30,8 @@ impl ChainBuilder {
     ///
     /// # Errors
     /// If the URL or the options are invalid, the URL's host does not exist, no sockets can be
-    /// opened or, for `emnets://`, there is no certificate authority.
+    /// opened or, for `emnets://`, there is no certificate authority. Also if a token would be sent
+    /// to a public address without TLS.
     ///
     /// # Panics
     /// Outside a tokio runtime with time and IO enabled.
@@ -66,18 +67,33 @@ impl ChainBuilder {
         let identity = self.options.identity(&service.name)?;
         let tls = self.tls(service.scheme)?;
         let proxy = HttpProxy::from_env(&service, &resolver);
-        // A proxy may know a name that DNS does not.
-        let name = if proxy.is_none() { check_name(&resolver, &service).await } else { Ok(()) };
+        let has_token = self.has_token();
+        let secret = service.plaintext_secret(has_token);
+        let hosts = match &proxy {
+            None => look_up(&resolver, &service).await,
+            // A proxy may know a name that DNS does not.
+            Some(_) if secret.is_none() => Ok(None),
+            Some(_) => {
+                let by_name = |_| Ok(Some(vec![service.chain.host.clone()]));
+                look_up(&resolver, &service).await.or_else(by_name)
+            }
+        };
         // This error comes first, because without a free descriptor glibc calls every name unknown.
         let (tail, head) = (LinkSocket::bind()?, LinkSocket::bind()?);
-        name?;
+        let hosts = hosts?;
+        if let (Some(secret), Some(hosts)) = (secret, &hosts) {
+            secret.check_any(hosts).map_err(JoinFailed::needs_tls)?;
+        }
         let (ports, mut suspends) = ([tail.port(), head.port()], SuspendWatch::new());
         let suspends = Box::new(move || suspends.poll());
         let (driver, sender, close) =
             self.assemble(&service, (identity, ports), (sink, reader), suspends)?;
+        if let (Some(token), Some(hosts)) = (service.plaintext_secret(true), hosts) {
+            driver.shared.may_send_token.get_or_init(|| token.check_any(hosts).is_ok());
+        }
         let handshakes = SlowHandshakes::default();
         let task = NodeTask { driver, service, tls, proxy, tail, head, resolver, handshakes };
-        tokio::spawn(task.run());
+        tokio::spawn(task.run(has_token));
         Ok((sender, close))
     }
 
@@ -94,12 +110,17 @@ impl ChainBuilder {
     }
 }
 
-async fn check_name(resolver: &Resolver, service: &ServiceUrl) -> Result<(), JoinFailed> {
+/// Returns the service's IP addresses, unless DNS is slow or fails for now.
+async fn look_up(
+    resolver: &Resolver,
+    service: &ServiceUrl,
+) -> Result<Option<Vec<String>>, JoinFailed> {
     match timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await {
         Ok(Err(source)) if is_unknown_name(&source) => {
             Err(JoinFailed::Name { host: service.chain.host.clone(), source })
         }
         Ok(Err(source)) if source.kind() == NO_THREAD => Err(JoinFailed::System(source)),
-        Ok(_) | Err(_) => Ok(()),
+        Ok(Ok(addresses)) => Ok(Some(addresses.iter().map(|at| at.ip().to_string()).collect())),
+        Ok(Err(_)) | Err(_) => Ok(None),
     }
 }

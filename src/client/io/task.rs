@@ -100,9 +100,9 @@ struct NodeOperations {
 
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
-    pub(super) async fn run(mut self) {
+    pub(super) async fn run(mut self, joins_with_token: bool) {
         let outcome = {
-            let mut serving = pin!(self.serve());
+            let mut serving = pin!(self.serve(joins_with_token));
             poll_fn(|context| {
                 let poll = AssertUnwindSafe(|| serving.as_mut().poll(context));
                 catch_unwind(poll).map_or_else(|panic| Poll::Ready(Err(panic)), |it| it.map(Ok))
@@ -129,7 +129,7 @@ impl NodeTask {
         driver.events.emit(NodeEvent::Refused(trouble));
     }
 
-    async fn serve(&mut self) {
+    async fn serve(&mut self, joins_with_token: bool) {
         // The tests of each language need a crash. Optimised builds have no way to cause one.
         debug_assert!(self.service.name != "emnetchain-test-crash", "a planted crash");
         let (reporter, mut reports) = mpsc::channel(16);
@@ -160,9 +160,11 @@ impl NodeTask {
                     } else if let Input::Discovered(Ok(route)) = &report
                         && std::mem::take(&mut dials_early)
                     {
-                        let to = vec![self.service.chain.clone()];
-                        let first = self.destination(to, Vec::new(), route.local.is_ipv4());
+                        let (to, is_v4) = (vec![self.service.chain.clone()], route.local.is_ipv4());
+                        let first = self.destination(to, Vec::new(), is_v4, joins_with_token);
                         operations.early_dial = Some(PendingDial::start(first));
+                    } else if let Input::Connected { at, .. } = &report {
+                        self.note_connected(*at);
                     }
                     self.driver.handle(report);
                 }
@@ -183,6 +185,14 @@ impl NodeTask {
         // channel is dropped.
         drop(running);
         self.driver.finish(async { while relay_reports.recv().await.is_some() {} }).await;
+    }
+
+    /// Lets the first connection show whether the service is private, if `join` could not tell.
+    fn note_connected(&self, at: SocketAddr) {
+        self.driver.shared.may_send_token.get_or_init(|| {
+            let to = self.proxy.as_ref().map_or(HostPort::of(at), |proxy| proxy.target(at));
+            self.service.plaintext_secret(true).is_none_or(|token| token.check(to.host).is_ok())
+        });
     }
 
     fn has_broken_socket(&self) -> bool {
@@ -234,9 +244,17 @@ impl NodeTask {
         if part == Part::Tail { &self.tail } else { &self.head }
     }
 
-    fn destination(&self, to: Vec<HostPort>, tried: Vec<SocketAddr>, is_v4: bool) -> Destination {
+    fn destination(
+        &self,
+        to: Vec<HostPort>,
+        tried: Vec<SocketAddr>,
+        is_v4: bool,
+        has_token: bool,
+    ) -> Destination {
         let (tls, proxy, resolver) = (self.tls.clone(), self.proxy.clone(), self.resolver.clone());
-        Destination { to, tried, is_v4, tls, proxy, resolver, handshakes: self.handshakes.clone() }
+        let (secret, handshakes) =
+            (self.service.plaintext_secret(has_token), self.handshakes.clone());
+        Destination { to, tried, is_v4, tls, secret, proxy, resolver, handshakes }
     }
 
     fn discover(
@@ -258,9 +276,9 @@ impl NodeTask {
 
     async fn execute(&mut self, action: Action, operations: &mut NodeOperations) {
         match action {
-            Action::Connect { connection, to, tried, is_v4, request } => {
+            Action::Connect { connection, to, tried, is_v4, has_token, request } => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-                let destination = self.destination(to, tried, is_v4);
+                let destination = self.destination(to, tried, is_v4, has_token);
                 let early = operations.early_dial.take().filter(|it| it.is_for(&destination));
                 let future = dial::run_connection(
                     early.unwrap_or_else(|| PendingDial::start(destination)),

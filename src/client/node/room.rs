@@ -35,9 +35,13 @@ impl NodeSender {
     /// method gives it a valid token.
     ///
     /// # Errors
-    /// If the node has stopped.
+    /// [`RoomError::NeedsTls`] if the token would be sent to a public address without TLS, or
+    /// another error if the node has stopped.
     pub async fn set_access_token(&self, token: impl AsRef<str>) -> Result<(), RoomError> {
         let token = Secret(trim(token.as_ref()).to_owned());
+        if !token.0.is_empty() && self.shared().may_send_token.get() == Some(&false) {
+            return Err(RoomError::NeedsTls);
+        }
         self.queries.send(MemberQuery::AccessToken(token)).await.map_err(|_| self.room_ended())
     }
 

@@ -23,6 +23,8 @@ pub mod mutex;
 #[cfg(feature = "client")]
 pub mod network;
 #[cfg(feature = "client")]
+pub mod plaintext;
+#[cfg(feature = "client")]
 pub mod room;
 #[cfg(feature = "server")]
 pub mod runtime;

@@ -155,6 +155,12 @@ pub enum RoomError {
     /// The node's task has panicked. The outcome of a change that was under way is unknown.
     #[error("the node has crashed; a change that was under way may have taken effect")]
     Crashed,
+    /// The access token was not taken, because it would cross a public network without TLS.
+    #[error(
+        "the token is not sent without TLS to a service that has no private address; join by \
+         emnets:// or wss://, or add ?insecure to the URL to send it in plaintext"
+    )]
+    NeedsTls,
 }
 
 impl RoomError {
@@ -187,6 +193,7 @@ impl RoomError {
             Self::Ended => "ended",
             Self::Crashed => "crashed",
             Self::Forbidden => "forbidden",
+            Self::NeedsTls => "needs_tls",
         }
     }
 

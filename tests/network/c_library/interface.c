@@ -153,6 +153,9 @@ static void getters_follow_the_events_that_were_taken(void) {
 
 static void tokens_admit(void) {
     set_text(EMNET_OPTION_ACCESS_TOKEN, "a.b.c");
+    /* The public address of this host in the test network. */
+    FAILS(emnet_join("emnet://198.18.1.2", options, &ada), EMNET_INVALID, "not sent without TLS");
+    start(&ada, "emnet://198.18.1.2?insecure");
     start(&ada, URL);
     CHECK(strcmp(expect(ada, EMNET_EVENT_ENDED)->code, "BAD_ACCESS_TOKEN") == 0);
     set_text(EMNET_OPTION_ACCESS_TOKEN, getenv("ACCESS_TOKEN"));
@@ -161,6 +164,10 @@ static void tokens_admit(void) {
     OK(FINISH(emnet_members(ada, &call)));
     const emnet_member *member = answer->members.items[0];
     CHECK(strcmp(member->user, "lovelace") == 0 && member->moderate == 1 && member->is_exclusive);
+
+    set_text(EMNET_OPTION_ACCESS_TOKEN, "");
+    start(&bob, "emnet://198.18.1.2");
+    FAILS(FINISH(emnet_set_access_token(bob, "a.b.c", &call)), EMNET_INVALID, "not sent without TLS");
 
     /* This token limits the room to one member. */
     set_text(EMNET_OPTION_ACCESS_TOKEN, getenv("SOLO_TOKEN"));

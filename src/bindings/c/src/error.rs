@@ -23,7 +23,8 @@ pub enum emnet_result {
     /// has had no effect, so try again later. This is never the outcome of a finished call.
     EMNET_AGAIN = 1,
     /// An argument is wrong: NULL, text that is not UTF-8, a bad URL, an unknown option, or a node
-    /// or a call that this process has inherited by fork().
+    /// or a call that this process has inherited by fork(). Also a token for a public address, if
+    /// the URL neither begins with emnets:// nor has ?insecure.
     EMNET_INVALID = 2,
     /// A message or a value is over its limit.
     EMNET_TOO_LARGE = 3,
@@ -166,6 +167,7 @@ impl From<RoomError> for Failure {
             RoomError::Ended => EMNET_ENDED,
             RoomError::Crashed => return Self::crashed(),
             RoomError::Forbidden => EMNET_FORBIDDEN,
+            RoomError::NeedsTls => EMNET_INVALID,
             // Clippy fails here when the client gains an error.
             _ => EMNET_INTERNAL,
         };

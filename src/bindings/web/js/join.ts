@@ -39,9 +39,9 @@ export interface JoinOptions extends CallOptions {
   name?: string;
   /** Up to 256 bytes that all members see. */
   data?: string;
-  /** The token of the chain's join policy. */
+  /** The token of the chain's join policy. A public host gets it only with `wss://`, or if the URL has `?insecure`. */
   token?: string;
-  /** A JWT from the application's back end, which admits one user to one chain. */
+  /** A JWT from the application's back end, which admits one user to one chain. It needs TLS as `token` does. */
   accessToken?: string;
   /** Has no effect: every message is verified. */
   strict?: boolean;
@@ -101,7 +101,7 @@ function checkSeats(seats = 1): void {
 /** All rooms of a pool share an identity, so a page keeps its seat whether it names the pool or its room. */
 function identityName(urls: string[], { seats, quickMatch }: JoinOptions): string {
   const suffix = seats === undefined ? "" : `~${String(seats)}${quickMatch ? "~" : ""}`;
-  const rooms = urls.map((url) => url.replace(/(~\d+~)\d+$/, "$1") + suffix);
+  const rooms = urls.map((url) => url.replace(/\?insecure$/, "").replace(/(~\d+~)\d+$/, "$1") + suffix);
   return `emnetchain ${rooms.sort().join(" ")}`;
 }
 

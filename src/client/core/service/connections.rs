@@ -29,15 +29,15 @@ impl ServiceClient {
         let backoff_max = if self.page.is_some() { PAGE_BACKOFF_MAX } else { BACKOFF_MAX };
         self.connector.begin(connection, self.now, backoff_max, jitter);
         self.session.restart();
-        self.identity.restart();
+        self.identity.restart(&mut self.session.credentials);
         let relayed = self.relayed_sides();
         let connect = self.session.connect(sockets, &relayed);
         let request = self.with_identify(connect);
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());
         let tried = self.failover.tried.clone();
-        let is_v4 = self.is_v4;
-        self.act(Action::Connect { connection, to, tried, is_v4, request });
+        let (is_v4, has_token) = (self.is_v4, self.session.credentials.has_token());
+        self.act(Action::Connect { connection, to, tried, is_v4, has_token, request });
     }
 
     pub(crate) fn handle_connected(

@@ -143,7 +143,8 @@ impl HttpProxy {
         opened.map_err(|error| self.explain(&error))
     }
 
-    fn target(&self, to: SocketAddr) -> HostPort {
+    /// Returns what a tunnel to this address asks the proxy for.
+    pub(crate) fn target(&self, to: SocketAddr) -> HostPort {
         match to.ip() {
             BY_NAME => HostPort { host: self.0.service.host.clone(), port: to.port() },
             IpAddr::V4(_) | IpAddr::V6(_) => HostPort::of(to),

@@ -42,6 +42,11 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Returns whether they include a shared token or an access token.
+    pub fn has_token(&self) -> bool {
+        !self.token.is_empty() || !self.access_token.is_empty()
+    }
+
     /// Returns the number of bytes that these fields add to a CONNECT.
     pub fn encoded_len(&self) -> usize {
         // One comma replaces the two braces.

@@ -58,6 +58,7 @@ class RoomError(Exception):
     - "disabled": the service's operator has switched this feature off.
     - "unavailable": the service could not be reached for 15 seconds.
     - "unconfirmed": the service has not confirmed the change, which may have taken effect.
+    - "needs_tls": the access token would cross a public network without TLS.
 
     Every reason except "unconfirmed" means that the room is unchanged.
     """

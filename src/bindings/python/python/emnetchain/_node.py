@@ -61,7 +61,8 @@ class _NodeBase:
           room. It needs `seats`.
         - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
         - `token` is the shared token of a private chain, of up to 128 bytes.
-        - `access_token` is a JWT from your back end, which admits one user to one chain.
+        - `access_token` is a JWT from your back end, which admits one user to one chain. Either
+          token goes to a public address only with `emnets://`, or if the URL has `?insecure`.
         - `ca` is a PEM file of certificate authorities to trust for `emnets://`, instead of the
           system's.
         - `secret_file` keeps the node's id and key across restarts, and is created if missing.

@@ -21,6 +21,7 @@ use crate::{
     wire::{
         Object,
         identity::{MemberRequest, MemberUpdate, NoCertificate, WelcomeIdentity},
+        v2::client::Credentials,
     },
 };
 
@@ -36,6 +37,9 @@ pub(super) struct SessionIdentity {
     grace_ms: u16,
     /// When each unanswered CONNECT of this connection was made, oldest first.
     requested_at: VecDeque<Instant>,
+    /// The node's first token, while it waits for the next connection. The current one was opened
+    /// without regard for a token, so it may cross a public network in plaintext.
+    first_token: Option<String>,
     /// When a whole burst of requests is available again.
     rested_at: Instant,
 }
@@ -52,13 +56,17 @@ impl SessionIdentity {
             has_direct_links,
             grace_ms: u16::try_from(grace.as_millis()).unwrap_or(u16::MAX),
             requested_at: VecDeque::new(),
+            first_token: None,
             rested_at: now,
         }
     }
 
-    /// Forgets the requests of the previous connection.
-    pub(super) fn restart(&mut self) {
+    /// Forgets the requests of the previous connection, and completes the credentials of the next.
+    pub(super) fn restart(&mut self, credentials: &mut Credentials) {
         self.requested_at.clear();
+        if let Some(token) = self.first_token.take() {
+            credentials.access_token = token;
+        }
     }
 }
 
@@ -77,7 +85,11 @@ impl ServiceClient {
 
     /// Takes the token for the next CONNECT, which is due at once if the last one was refused.
     pub(crate) fn set_access_token(&mut self, token: String) {
-        self.session.credentials.access_token = token;
+        if self.session.credentials.has_token() {
+            self.session.credentials.access_token = token;
+        } else {
+            self.identity.first_token = Some(token);
+        }
         if self.trouble.as_ref().is_some_and(|trouble| trouble.is_about_access_token()) {
             self.connector.skip_backoff();
         }

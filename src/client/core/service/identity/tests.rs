@@ -119,6 +119,22 @@ fn a_node_without_a_certificate_hangs_up_and_links_with_nobody() {
 }
 
 #[test]
+fn a_first_token_waits_for_a_connection_that_is_opened_for_it() {
+    let mut client = connected();
+    client.set_access_token("a.b.c".to_owned());
+    assert!(!client.with_identify(String::new()).contains("a.b.c"));
+    client.events.clear();
+    reconnect(&mut client);
+    let has_it = |event: &_| {
+        matches!(event, ServiceEvent::Act(Action::Connect { has_token: true, request, .. })
+            if request.contains("a.b.c"))
+    };
+    assert!(client.events.iter().any(has_it), "{:?}", client.events);
+    client.set_access_token("d.e.f".to_owned());
+    assert!(client.with_identify(String::new()).contains("d.e.f"));
+}
+
+#[test]
 fn requests_about_members_stay_within_the_limit_of_the_service() {
     let mut client = connected();
     hear(&mut client, HELLO);
