@@ -14,7 +14,11 @@ use axum::{
 };
 use emnetchain_client::TlsClient;
 use emnetchain_common::{
-    base::{host_port, sanitise::plain},
+    base::{
+        host_port,
+        plaintext::{PlaintextSecret, split_insecure},
+        sanitise::plain,
+    },
     platform::text::read_text,
 };
 use emnetchain_service::{
@@ -56,6 +60,8 @@ pub(super) struct AdminEndpoint {
     pinned: Option<SocketAddr>,
     /// For a proxy in front of the instance.
     tls: Option<TlsClient>,
+    /// Whether the token may cross a public network in plaintext.
+    is_insecure: bool,
     token: Option<String>,
 }
 
@@ -98,6 +104,7 @@ impl Setting for InstanceAddrs {
 /// `--http-addr` as a client reads it: unlike a listener, it may name a host.
 enum InstanceAddr {
     At(String),
+    Insecure(String),
     Secure(String),
     Auto,
     Off,
@@ -115,6 +122,7 @@ impl Setting for InstanceAddr {
         if text.contains(',') {
             return Err(ValueError("this command is about one instance; give one address".into()));
         }
+        let (text, is_insecure) = split_insecure(text);
         if let Some(rest) = text.strip_prefix("https://")
             && let Ok((host, port)) = host_port::parse(rest.trim_end_matches('/'), "", 443)
         {
@@ -123,6 +131,7 @@ impl Setting for InstanceAddr {
         }
         let is_host = |host: &str| !host.contains(':') || host.starts_with('[');
         match host_port::split(text).is_some_and(|(host, _)| is_host(host)) {
+            true if is_insecure => Ok(Self::Insecure(text.to_owned())),
             true => Ok(Self::At(text.to_owned())),
             false => Err(ValueError(format!(
                 "{text:?} is not the address of an instance; write HOST:PORT, such as \
@@ -175,8 +184,9 @@ impl AdminEndpoint {
     fn at(address: InstanceAddr, sources: &Sources) -> Result<Self, Failure> {
         let tls =
             matches!(address, InstanceAddr::Secure(_)).then(|| TlsClient::new(None)).transpose()?;
+        let is_insecure = matches!(address, InstanceAddr::Insecure(_));
         let address = match address {
-            InstanceAddr::At(address) | InstanceAddr::Secure(address) => address,
+            InstanceAddr::At(it) | InstanceAddr::Insecure(it) | InstanceAddr::Secure(it) => it,
             InstanceAddr::Auto => DEFAULT_ADDR.to_string(),
             InstanceAddr::Off => {
                 return Err(Failure::usage("--http-addr is off; give an instance's address"));
@@ -189,7 +199,13 @@ impl AdminEndpoint {
             text.map_err(|error| Failure::usage(format!("--admin-token-file {file}: {error}")))
         };
         let token = token_file.as_ref().map(read).transpose()?;
-        Ok(Self { address, pinned: None, tls, token: token.map(|text| text.trim().to_owned()) })
+        Ok(Self {
+            address,
+            pinned: None,
+            tls,
+            is_insecure,
+            token: token.map(|text| text.trim().to_owned()),
+        })
     }
 
     /// Fails if the instance is down or hangs, even if its proxy accepts connections.
@@ -369,6 +385,11 @@ impl AdminEndpoint {
         let target = self.pinned.map_or_else(|| self.address.clone(), |it| it.to_string());
         let stream = timeout(response_timeout, connect(&target)).await.map_err(timed_out)?;
         let stream = stream.map_err(unreachable)?;
+        let has_token = request.headers().contains_key(header::AUTHORIZATION);
+        if has_token && self.tls.is_none() && !self.is_insecure {
+            let peer = stream.peer_addr().map_err(unreachable)?;
+            PlaintextSecret::ADMIN_TOKEN.check(peer.ip()).map_err(Failure::usage)?;
+        }
         let host = host(&self.address, stream.peer_addr().ok().filter(|_| self.tls.is_none()));
         let wrong = |_| Failure::usage(format!("{host:?} is not a valid host name"));
         let host = host.parse().map_err(wrong)?;
