@@ -33,6 +33,7 @@ mod lobby;
 mod main_job;
 mod manual;
 mod partial;
+mod plaintext;
 mod readme;
 mod recovery;
 mod regions;

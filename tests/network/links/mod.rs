@@ -14,7 +14,7 @@ mod mtu;
 pub(crate) mod node;
 mod paths;
 mod privacy;
-mod proxy;
+pub(crate) mod proxy;
 mod quorum;
 mod recovery;
 mod slow_line;

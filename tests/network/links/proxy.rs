@@ -22,7 +22,7 @@ use crate::{
     program,
     support::{
         Finish as _,
-        net::{Access, SERVICE_NAME},
+        net::{Access, Host, SERVICE_NAME},
     },
 };
 
@@ -39,7 +39,7 @@ const UNROUTED: u8 = FIRST_SITE + 3;
 const OUTSIDE_NAME: &str = "outside.test";
 
 /// A proxy that serves until it is dropped.
-struct MockProxy {
+pub(crate) struct MockProxy {
     at: SocketAddr,
     listener: TcpListener,
     connections: Arc<AtomicUsize>,
@@ -47,9 +47,19 @@ struct MockProxy {
 
 impl MockProxy {
     fn start(hosted: &Hosted, admits_addresses: bool) -> Self {
-        let (connections, instance) = (Arc::<AtomicUsize>::default(), hosted.net.ip(1));
-        hosted.net.host(PROXY).within(|| {
-            let listener = TcpListener::bind((hosted.net.ip(PROXY), 0)).unwrap();
+        let net = &hosted.net;
+        Self::start_at(net.host(PROXY), net.ip(PROXY), net.ip(1), admits_addresses)
+    }
+
+    pub(crate) fn start_at(
+        host: &Host,
+        ip: IpAddr,
+        instance: IpAddr,
+        admits_addresses: bool,
+    ) -> Self {
+        let connections = Arc::<AtomicUsize>::default();
+        host.within(|| {
+            let listener = TcpListener::bind((ip, 0)).unwrap();
             let (accepting, count) = (listener.try_clone().unwrap(), Arc::clone(&connections));
             thread::spawn(move || {
                 for client in accepting.incoming().map_while(Result::ok) {
@@ -61,9 +71,13 @@ impl MockProxy {
         })
     }
 
+    pub(crate) fn url(&self) -> String {
+        format!("http://{}", self.at)
+    }
+
     fn command(&self, hosted: &Hosted, site: u8, arguments: &[&str]) -> Command {
         let mut command = hosted.net.host(site).command(program());
-        command.env("HTTPS_PROXY", format!("http://{}", self.at)).args(arguments);
+        command.env("HTTPS_PROXY", self.url()).args(arguments);
         command
     }
 
