@@ -36,7 +36,8 @@ fn join_with(hosted: &Hosted, number: u8, token: &str) -> (Terminal, String) {
 fn start(hosted: &Hosted, number: u8, room: &str, token: &str) -> Terminal {
     let mut command = hosted.net.host(FIRST_SITE + number).command(wheel_python());
     command.args(["-IB", &format!("{PAGES}/examples/lobby.py")]);
-    command.args([format!("emnet://{SERVICE_NAME}/{room}"), format!("player-{number}")]);
+    let url = format!("emnet://{SERVICE_NAME}/{room}?insecure");
+    command.args([url, format!("player-{number}")]);
     command.env("ACCESS_TOKEN", token);
     Terminal::start(command)
 }

@@ -99,7 +99,8 @@ impl Talkers {
         let nodes = Vec::from_iter(sites.map(|(site, access)| start_node(instances, site, access)));
         // The short form has no browser: CI runs it beside builds, which would starve a browser.
         let browser = is_soak().then(|| Browser::start(instances.net.add(PAGE_SITE, Access::Home)));
-        let urls = instances.setup.web_urls().into_iter().map(|url| format!("{url}/{CHAIN}"));
+        let urls =
+            instances.setup.web_urls().into_iter().map(|url| format!("{url}/{CHAIN}?insecure"));
         let (linked, has_linked) = mpsc::channel();
         let (stop, stopped) = mpsc::channel();
         let thread = thread::spawn(move || {
@@ -155,12 +156,14 @@ fn token(site: u8) -> String {
 /// the baseline if there is one, so that a released client takes part.
 fn start_node(instances: &mut Instances, site: u8, access: Access) -> Node {
     let program = baseline().filter(|_| site == FIRST_SITE).unwrap_or(program().to_owned());
+    // Not every scenario has TLS. Release 0.7.0 needs no such query, and rejects it.
+    let query = if program == crate::program() { "?insecure" } else { "" };
     let token_file = instances.file(&format!("talker{site}.token"));
     write_token(&token_file, &token(site));
     let mut node = Node::start_as(|name| {
         // Raise the priority: a node that the crowd starves of CPU would miss its heartbeats.
         let mut command = instances.net.add(site, access).command("nice");
-        command.args(["-n", "-10", &program, "node", &instances.setup.url(CHAIN)]);
+        command.args(["-n", "-10", &program, "node", &(instances.setup.url(CHAIN) + query)]);
         command.args(["--json", "--stdin", "--members", "--name", name]).args(instances.ca_flag());
         command.arg("--access-token-file").arg(token_file);
         command

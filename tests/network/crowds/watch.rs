@@ -43,7 +43,8 @@ impl Watch {
         let token = instances.file("watch.token");
         write_token(&token, &manage("*"));
         let mut command = instances.net.add(SITE, Access::Public).command(program());
-        command.args(["chain", "watch", "--json", &format!("--http-addr={SERVICE_NAME}:9180")]);
+        command.args(["chain", "watch", "--json"]);
+        command.arg(format!("--http-addr={SERVICE_NAME}:9180?insecure"));
         command.arg("--admin-token-file").arg(token);
         Self { terminal: Terminal::start(command), bytes_read: 0, seen: Seen::default() }
     }

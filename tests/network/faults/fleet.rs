@@ -221,7 +221,7 @@ impl Fleet {
     pub(crate) fn operate(&self, id: u8, words: &[&str]) -> (i32, String) {
         let mut command = Command::new(program());
         command.arg("cluster").args(words).args(["--admin-token-file", &self.token()]);
-        command.arg("--http-addr").arg(self.at(id).address("HTTP").to_string()).env_clear();
+        command.arg(format!("--http-addr={}?insecure", self.at(id).address("HTTP"))).env_clear();
         let output = command.finish();
         let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         (output.status.code().expect("it exits"), said)

@@ -51,7 +51,7 @@ impl Watcher {
         write_token(&token, &sign(claims));
         let mut command = hosted.net.host(SITE).command(program());
         command.args(["chain", "watch", CHAIN, "--json", "--http-addr"]);
-        command.arg(format!("{SERVICE_NAME}:9180")).arg("--admin-token-file").arg(token);
+        command.arg(format!("{SERVICE_NAME}:9180?insecure")).arg("--admin-token-file").arg(token);
         let terminal = Terminal::start(command);
         let (members, excused, forgotten, reset, hosts) = Default::default();
         Self { terminal, bytes_read: 0, members, excused, forgotten, reset, hosts, _files }

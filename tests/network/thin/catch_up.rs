@@ -77,7 +77,8 @@ impl Compacted {
         let mut backup = Command::new(program());
         backup.arg("backup").arg(dir.path().join("backup"));
         backup.args(["--admin-token-file", &self.fleet.token()]);
-        let output = backup.arg(format!("--http-addr={}", server.address("HTTP"))).finish();
+        let output =
+            backup.arg(format!("--http-addr={}?insecure", server.address("HTTP"))).finish();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         // Wait for the purge: the instance checks once a second whether it can purge its log.
         thread::sleep(Duration::from_secs(2));
