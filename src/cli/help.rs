@@ -139,7 +139,8 @@ Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
 [default: 127.0.0.1:9180]";
 
 pub(super) const ADMIN_TOKEN_FILE: &str = "\
-File with the admin token. The token is sent unencrypted unless the address is https://.
+File with the admin token. It is sent to a public address only with https://, or if the
+address ends in `?insecure`.
 If the instance has a token, it is needed for changes, for backups and for most requests
 from other machines. The `room` commands for members, state, closing, bans and the watch
 also accept a token from `EMNetChain token --manage`.
@@ -304,7 +305,7 @@ Ctrl-C then disconnects without leaving the room, so that the node can come back
 
 pub(super) const NODE_TOKEN_FILE: &str = "\
 File with the room's shared token, readable only by its owner.
-Use emnets://, or the token is sent in plaintext.";
+A token is sent to a public address only with emnets://, or if the URL has `?insecure`.";
 
 pub(super) const STDIN: &str = "\
 Chat: broadcast each line of stdin. At EOF, wait for the lines to be delivered and leave
