@@ -117,11 +117,13 @@ fn commands_send_no_token_to_a_public_address() {
             (2, format!("node {host}/blue --access-token-file jwt")),
             (2, format!("receive {host}/blue inbox --access-token-file jwt")),
             (69, format!("doctor {host}/blue --join --access-token-file jwt")),
-            (2, format!("cluster status --http-addr {host}:9180 --admin-token-file admin")),
-            (2, format!("room watch --http-addr {host}:9180 --admin-token-file admin")),
         ] {
             rig.run(&line).exits(code, &[REFUSAL, "?insecure"]);
         }
+    }
+    for command in ["cluster status", "room watch"] {
+        let line = format!("{command} --http-addr {PUBLIC}:9180 --admin-token-file admin");
+        rig.run(&line).exits(2, &[REFUSAL, "https://", "?insecure"]);
     }
     rig.node("emnets://chain.test/blue --ca cert", None).wait_joined().unwrap();
     assert!(!capture.contains(&rig.token) && !capture.contains(ADMIN_TOKEN));
