@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use emnetchain_common::platform::files::{open_regular, sync_dir};
+use emnetchain_common::platform::files::{HAS_WINDOWS_NAMES, open_regular, sync_dir};
 use indicatif::HumanBytes;
 
 use super::{
@@ -14,7 +14,10 @@ use super::{
     content::{ContentCheck, FileContent},
     draft::DraftStore,
     list::ListError,
-    name::{NameRules, UnsafeName, WINDOWS_CHARACTERS, safe_folder_name, safe_name, tagged},
+    name::{
+        NameRules, UnsafeName, WINDOWS_CHARACTERS, check_component, safe_folder_name, safe_name,
+        tagged,
+    },
 };
 
 /// Why a receiver will not have a file. The sender is told, so no text has a local path.
@@ -58,12 +61,16 @@ pub(super) struct InboxDir {
 impl InboxDir {
     /// Creates the directory if it is missing, and checks that it can be written.
     pub(super) fn open(dir: &Path, keeps_both: bool) -> io::Result<Self> {
+        Self::open_on(dir, keeps_both, HAS_WINDOWS_NAMES)
+    }
+
+    fn open_on(dir: &Path, keeps_both: bool, is_windows: bool) -> io::Result<Self> {
         // An empty path joins like the current directory, but cannot be listed.
         let dir = std::path::absolute(dir)?;
         fs::create_dir_all(&dir)?;
         let drafts = DraftStore::open(&dir)?;
-        // The file system decides, not the OS: Linux may write to FAT or to a Windows share.
-        let is_lenient = drafts.create_random(WINDOWS_CHARACTERS).is_ok();
+        // On other systems the file system decides: Linux may write to FAT or to a Windows share.
+        let is_lenient = !is_windows && drafts.create_random(WINDOWS_CHARACTERS).is_ok();
         let rules = if is_lenient { NameRules::Unix } else { NameRules::Portable };
         Ok(Self { dir, rules, keeps_both, drafts })
     }
@@ -93,9 +100,11 @@ impl InboxDir {
     pub(super) fn resolve(&self, path: &InboxPath) -> Result<PathBuf, DownloadError> {
         let mut full = self.dir.clone();
         for folder in &path.folders {
+            check_component(folder)?;
             full.push(folder);
             check_folder(&full)?;
         }
+        check_component(&path.name)?;
         Ok(full.join(&path.name))
     }
 }
@@ -169,6 +178,48 @@ impl PlaceSearch {
                 Ok(None)
             }
             Some(false) => Err(DownloadError::NameTaken),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn on_windows_no_name_is_a_drive_a_stream_a_device_or_a_short_name() {
+        for (name, saved) in [
+            ("C:..", "C%3A.%2E"),
+            ("C:x", "C%3Ax"),
+            ("C:", "C%3A"),
+            ("C:\\x", "C%3A%5Cx"),
+            ("\\\\host\\share", "%5C%5Chost%5Cshare"),
+            (".. ", "%2E.%20"),
+            ("notes.txt:stream", "notes.txt%3Astream"),
+            ("notes.txt::$DATA", "notes.txt%3A%3A$DATA"),
+            ("GIT~1::$INDEX_ALLOCATION", "GIT~1%3A%3A$INDEX_ALLOCATION"),
+            ("GIT~1", "GIT%7E1"),
+            ("ENV~1.BAK", "ENV%7E1.BAK"),
+            ("NUL", "%4EUL"),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let inbox = InboxDir::open_on(dir.path(), false, true).unwrap();
+            inbox.create_folder(&[name.as_bytes()]).unwrap();
+            let file = inbox.resolve(&inbox.local_path(&[name.as_bytes(); 2])).unwrap();
+            assert_eq!(file, inbox.dir.join(saved).join(saved));
+            let entries = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().file_name());
+            assert_eq!(Vec::from_iter(entries), [saved]);
+        }
+    }
+
+    #[test]
+    fn a_name_that_is_a_path_is_never_joined() {
+        let dir = tempfile::tempdir().unwrap();
+        let inbox = InboxDir::open(dir.path(), false).unwrap();
+        for (folder, name) in [(Some(".."), "a"), (Some("/"), "a"), (None, ".."), (None, "a/b")] {
+            let folders = folder.into_iter().map(String::from).collect();
+            let resolved = inbox.resolve(&InboxPath { folders, name: name.into() });
+            assert!(matches!(resolved, Err(DownloadError::Name(UnsafeName::Path))), "{resolved:?}");
         }
     }
 }

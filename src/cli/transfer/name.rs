@@ -1,5 +1,7 @@
 //! File names that are safe to create and to print, and a substitute for every other name.
 
+use std::path::{Component, Path};
+
 use emnetchain_common::base::sanitise::plain;
 
 use super::content::FileContent;
@@ -12,8 +14,9 @@ const EXTENSION_BYTES_MAX: usize = 16;
 
 const SEPARATORS: [char; 2] = ['/', '\\'];
 
-/// What Windows reserves for drives, streams and patterns.
-pub(super) const WINDOWS_CHARACTERS: &str = ":*?\"<>|";
+/// What Windows reserves for patterns, drives and streams. The colon is last because this text
+/// also probes a file system: NTFS takes what follows a colon for a stream, and allows it.
+pub(super) const WINDOWS_CHARACTERS: &str = "*?\"<>|:";
 
 /// Which names a file system allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +41,15 @@ pub(super) enum UnsafeName {
     Ending,
     #[error("the name is that of a device on Windows")]
     Device,
+    #[error("the name is a path on the receiver's system")]
+    Path,
+}
+
+/// Checks that this system takes a name for one entry of a directory. Joining any other name, such
+/// as `C:..` on Windows, could replace the directory's path or lead out of it.
+pub(super) fn check_component(name: &str) -> Result<(), UnsafeName> {
+    let is_one = Path::new(name).components().eq([Component::Normal(name.as_ref())]);
+    if is_one { Ok(()) } else { Err(UnsafeName::Path) }
 }
 
 /// Checks that a name means one ordinary file within a directory on every system.
@@ -82,12 +94,15 @@ pub(super) fn safe_name(name: &[u8], rules: NameRules) -> String {
         let last = safe.split_off(safe.len() - 1);
         safe += &escaped(last.as_bytes());
     }
+    if is_short_name(&safe) {
+        safe = safe.replace('~', &escaped(b"~"));
+    }
     let fits = (1..=NAME_BYTES_MAX).contains(&safe.len());
     if fits { safe } else { tagged(&safe, &FileContent::of(name)) }
 }
 
-/// As [`safe_name`]. A folder is entered if it exists, so it must not be the short name that
-/// Windows gives a hidden one, as `GIT~1` is for `.git`.
+/// As [`safe_name`]. A folder is entered if it exists, so on a Windows share it must not be a short
+/// name of any form: Samba's need not end in a number.
 pub(super) fn safe_folder_name(name: &[u8], rules: NameRules) -> String {
     let safe = safe_name(name, rules);
     let may_be_short = rules == NameRules::Portable && safe.chars().count() <= "FILENAME.EXT".len();
@@ -113,6 +128,17 @@ fn is_ignored_by_hfs(c: char) -> bool {
     matches!(c, '\u{200c}' | '\u{200d}' | '\u{206a}'..='\u{206f}' | '\u{feff}')
 }
 
+/// Returns whether a name could be the 8.3 alias that Windows gives a hidden entry, as `GIT~1` is
+/// for `.git`. A file system can have such aliases although it allows Unix names, as under WSL.
+fn is_short_name(name: &str) -> bool {
+    // Windows finds the same entry with a stream's name, dots or spaces after it.
+    let name = name.split(':').next().unwrap_or(name).trim_end_matches(['.', ' ']);
+    let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
+    let number = stem.rsplit_once('~').map_or("", |(_, number)| number);
+    let is_numbered = !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit());
+    is_numbered && stem.chars().count() <= 8 && extension.chars().count() <= 3
+}
+
 fn is_device(name: &str) -> bool {
     let stem = name.split('.').next().unwrap_or(name).trim_end().to_ascii_uppercase();
     let port = stem.strip_suffix(|c: char| c.is_ascii_digit() || "¹²³".contains(c));
@@ -122,6 +148,7 @@ fn is_device(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use emnetchain_common::platform::files::HAS_WINDOWS_NAMES;
     use proptest::prelude::*;
 
     use super::*;
@@ -151,26 +178,48 @@ mod tests {
 
     #[test]
     fn no_other_spelling_leads_into_a_hidden_folder() {
-        assert_eq!(safe_folder_name(b"GIT~1", NameRules::Portable), "GIT%7E1");
-        assert_eq!(safe_folder_name(b"GIT~1", NameRules::Unix), "GIT~1");
+        for rules in [NameRules::Unix, NameRules::Portable] {
+            for name in ["GIT~1", "git~1", "GI7EBA~1", "ENV~12.BAK", "~1"] {
+                let safe = [safe_name, safe_folder_name].map(|it| it(name.as_bytes(), rules));
+                assert_eq!(safe, [&*name.replace('~', "%7E"); 2]);
+            }
+            for name in ["notes.txt~", "a~b", "~", "holidays~1.jpg", "a~1.json", "1.0~1"] {
+                assert_eq!(safe_name(name.as_bytes(), rules), name);
+            }
+        }
+        for name in ["GIT~1.", "GIT~1 . ", "GIT~1::$INDEX_ALLOCATION"] {
+            assert!(safe_folder_name(name.as_bytes(), NameRules::Unix).starts_with("GIT%7E1"));
+        }
+        assert_eq!(safe_folder_name(b"_GKQ2V~X", NameRules::Portable), "_GKQ2V%7EX");
         assert_eq!(safe_folder_name("\u{200c}.git".as_bytes(), NameRules::Unix), "\u{200c}%2Egit");
+    }
+
+    #[test]
+    fn a_path_is_not_a_component() {
+        for name in ["", ".", "..", "/", "/a", "a/", "a/.", "./a", "a/b"] {
+            assert_eq!(check_component(name), Err(UnsafeName::Path), "{name:?}");
+        }
+        for name in ["C:", "C:..", "C:x", "a\\b", "\\\\host\\share"] {
+            assert_eq!(check_component(name).is_err(), HAS_WINDOWS_NAMES, "{name:?}");
+        }
     }
 
     proptest! {
         #[test]
         fn every_name_has_a_safe_form(
             parts in prop::collection::vec(prop_oneof![
-                "(\\.|/| |:|nul|COM1|a|\u{202e}|é{130})".prop_map(String::into_bytes),
+                "(\\.|/| |:|nul|COM1|a|C:|~1|\u{202e}|é{130})".prop_map(String::into_bytes),
                 prop::collection::vec(any::<u8>(), 1),
             ], 0..6),
         ) {
             let name = parts.concat();
             let [portable, unix] =
                 [NameRules::Portable, NameRules::Unix].map(|it| safe_name(&name, it));
-            prop_assert_eq!(check_name(&portable), Ok(()));
+            prop_assert_eq!(check_name(&portable).and(check_component(&portable)), Ok(()));
+            prop_assert!(!is_short_name(&portable) && !is_short_name(&unix));
             prop_assert!(!unix.starts_with('.') && !unix.contains(SEPARATORS));
             prop_assert!(plain(&unix) == unix && (1..=255).contains(&unix.len()));
-            if str::from_utf8(&name).is_ok_and(|it| check_name(it).is_ok()) {
+            if str::from_utf8(&name).is_ok_and(|it| check_name(it).is_ok() && !is_short_name(it)) {
                 prop_assert!(portable.as_bytes() == name && unix == portable);
             }
         }

@@ -10,6 +10,9 @@ use std::{
     path::Path,
 };
 
+/// Whether the system itself gives names such as `C:x` and `NUL` a meaning, on any file system.
+pub const HAS_WINDOWS_NAMES: bool = cfg!(windows);
+
 /// Makes a directory and its parents, for their owner only. Windows gives them the rights of the
 /// directory above. A directory that exists is left as it is.
 ///
