@@ -1,71 +1,76 @@
 //! Reads a native node's secret and key from their files, or makes them.
 
 use std::{
-    fs::{File, OpenOptions},
-    io::{self, Write as _},
+    fs::File,
+    io::{self, ErrorKind, Write as _},
     path::Path,
 };
 
-use super::key_file;
+use super::{key_file, private_file};
 use crate::{
-    base::log,
     client::{
         JoinFailed,
-        core::keys::KeySeed,
         options::{NodeIdentity, NodeOptions, random_bytes, trim},
     },
-    platform::{private::for_owner_only, text::read_file},
+    platform::{private::restrict_to_owner, sync::sync_all, text::read_file},
 };
 
 impl NodeOptions {
     pub(super) fn identity(&self, chain: &str) -> Result<NodeIdentity, JoinFailed> {
-        let secret = match &self.secret_file {
-            Some(path) => load_or_create_secret(path)
-                .map_err(|source| JoinFailed::Secret { path: path.clone(), source })?,
-            None => new_secret()?,
-        };
-        self.identity_with(chain, secret, key_seed(self.secret_file.as_deref())?)
+        // The key is never derived from the secret, which the service sees.
+        let mut secret = format!("{:032x}", u128::from_be_bytes(random_bytes()?));
+        let mut seed = random_bytes()?;
+        if let Some(path) = &self.secret_file {
+            let keys = key_file::path_beside(path);
+            secret = load_or_store_secret(path, &secret, keys.exists())
+                .map_err(|source| JoinFailed::Secret { path: path.clone(), source })?;
+            seed = key_file::load_or_store(&keys, seed)
+                .map_err(|source| JoinFailed::Secret { path: keys, source })?;
+        }
+        self.identity_with(chain, secret, seed)
     }
 }
 
-/// Returns the seed that is stored beside a secret file, or else a new one for this process. It
-/// is never derived from the secret, which the service sees.
-fn key_seed(secret_file: Option<&Path>) -> io::Result<KeySeed> {
-    let new = random_bytes()?;
-    let stored = secret_file.map(key_file::path_beside).and_then(|path| {
-        let warn = |error: &io::Error| {
-            let file = path.display();
-            log::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
-        };
-        key_file::load_or_store(&path, new).inspect_err(warn).ok()
-    });
-    Ok(stored.unwrap_or(new))
-}
-
-/// Returns 128 random bits.
-fn new_secret() -> io::Result<String> {
-    Ok(format!("{:032x}", u128::from_be_bytes(random_bytes()?)))
-}
-
-/// Reads the secret, or creates one. An empty file counts as missing, because a power cut can leave
-/// a new file empty.
-fn load_or_create_secret(path: &Path) -> io::Result<String> {
-    match File::open(path).and_then(read_file).and_then(|it| io::read_to_string(it.as_slice())) {
-        Ok(text) if !trim(&text).is_empty() => return Ok(trim(&text).to_owned()),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(_) | Err(_) => {}
+/// Returns the stored secret. If there is none, it stores `new` first.
+///
+/// The key file is written after the secret. So an empty file that has a key file beside it has
+/// lost its secret, and any other empty file is new, as from `mktemp`.
+fn load_or_store_secret(path: &Path, new: &str, has_keys: bool) -> io::Result<String> {
+    match read_secret(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => private_file::create(path, new)?,
+        Ok(secret) if secret.is_empty() && has_keys => {}
+        Ok(secret) if secret.is_empty() => fill(path, new)?,
+        result => return result,
     }
-    let secret = new_secret()?;
-    let mut file =
-        for_owner_only(OpenOptions::new().write(true).create(true).truncate(true)).open(path)?;
-    writeln!(file, "{secret}")?;
-    crate::platform::sync::sync_all(&file)?;
-    Ok(secret)
+    let lost = "the file has lost its secret; restore it, or delete it to get a new id";
+    let secret = Some(read_secret(path)?).filter(|it| !it.is_empty());
+    secret.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, lost))
+}
+
+fn read_secret(path: &Path) -> io::Result<String> {
+    let text = io::read_to_string(read_file(File::open(path)?)?.as_slice())?;
+    Ok(trim(&text).to_owned())
+}
+
+/// Stores the secret in an empty file, with a single write. The file is not replaced, because it
+/// may be a container's mount, or in a read-only directory.
+fn fill(path: &Path, secret: &str) -> io::Result<()> {
+    if !path.is_file() {
+        return Err(io::Error::other("it is empty, and not a regular file"));
+    }
+    let mut file = File::options().read(true).append(true).open(path)?;
+    restrict_to_owner(&file);
+    // Of two processes that start at once, the first wins. Not every file system has locks.
+    let _ = file.lock();
+    if trim(&io::read_to_string(&file)?).is_empty() {
+        file.write_all(format!("{secret}\n").as_bytes())?;
+    }
+    sync_all(&file)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, sync::Barrier, thread};
 
     use super::*;
 
@@ -80,10 +85,48 @@ mod tests {
         assert_ne!(secret(&NodeOptions::default()), first);
         fs::write(&path, format!("\u{feff} {}\r\n", fs::read_to_string(&path).unwrap())).unwrap();
         assert_eq!(secret(&options), first);
-        fs::write(&path, "\n").unwrap();
+        fs::remove_file(&path).unwrap();
         assert_ne!(secret(&options), first);
         let options =
             NodeOptions { secret_file: Some(dir.path().into()), ..NodeOptions::default() };
         assert!(matches!(options.identity(""), Err(JoinFailed::Secret { .. })));
+    }
+
+    fn secret_in(path: &Path) -> Result<String, JoinFailed> {
+        let options = NodeOptions { secret_file: Some(path.into()), ..NodeOptions::default() };
+        Ok(options.identity("")?.credentials.secret)
+    }
+
+    #[test]
+    fn an_empty_file_gets_a_secret_only_if_it_was_never_in_use() {
+        for empty in ["", "\n"] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("secret");
+            fs::write(&path, empty).unwrap();
+            assert_eq!(secret_in(&path).unwrap(), secret_in(&path).unwrap());
+            fs::write(&path, empty).unwrap();
+            let Err(JoinFailed::Secret { source, .. }) = secret_in(&path) else {
+                panic!("an emptied file is accepted");
+            };
+            assert!(source.to_string().contains("restore it, or delete it"), "{source}");
+            assert_eq!(fs::read_to_string(&path).unwrap(), empty);
+        }
+    }
+
+    #[test]
+    fn processes_that_start_at_once_get_the_same_secret() {
+        let dir = tempfile::tempdir().unwrap();
+        for round in 0..10 {
+            let (path, start) = (dir.path().join(round.to_string()), Barrier::new(8));
+            let race = || {
+                start.wait();
+                secret_in(&path).unwrap()
+            };
+            let all = thread::scope(|scope| {
+                [(); 8].map(|()| scope.spawn(race)).map(|thread| thread.join().unwrap())
+            });
+            assert_eq!(all, [&*read_secret(&path).unwrap(); 8]);
+        }
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 20, "no draft is left");
     }
 }

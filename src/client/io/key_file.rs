@@ -4,19 +4,20 @@
 //! It has one line: [`FORMAT`], the seed in base64url, and the member key, which shows damage.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, ErrorKind, Read as _, Write as _},
+    fs::File,
+    io::{self, ErrorKind, Read as _},
     path::{Path, PathBuf},
 };
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 
+use super::private_file;
 use crate::{
+    base::log,
     client::{
         core::keys::{KeySeed, NodeKeys},
-        options::{random_bytes, trim},
+        options::trim,
     },
-    platform::{private::for_owner_only, sync::sync_all},
 };
 
 const FORMAT: &str = "emnetchain-private-keys-1";
@@ -25,39 +26,35 @@ const FORMAT: &str = "emnetchain-private-keys-1";
 const FILE_BYTES_MAX: u64 = 1024;
 
 pub(super) fn path_beside(secret_file: &Path) -> PathBuf {
-    with_suffix(secret_file, ".keys")
-}
-
-fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
+    let mut name = secret_file.as_os_str().to_owned();
+    name.push(".keys");
     name.into()
 }
 
 /// Returns the stored seed. If there is no file, it stores `new` first; it replaces none.
+///
+/// Where the file can never exist, as beside a secret that is mounted read-only, no key is lost,
+/// and `new` lasts as long as the process.
 pub(super) fn load_or_store(path: &Path, new: KeySeed) -> io::Result<KeySeed> {
+    use ErrorKind::{InvalidFilename, NotFound, PermissionDenied, ReadOnlyFilesystem};
     match load(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) if matches!(error.kind(), NotFound | InvalidFilename) => {}
         result => return result,
     }
-    let draft = with_suffix(path, &format!(".{:08x}", u32::from_be_bytes(random_bytes()?)));
-    let stored = write(&draft, new).and_then(|()| publish(&draft, path));
-    let _ = fs::remove_file(&draft);
-    stored.and_then(|()| load(path))
-}
-
-fn write(path: &Path, seed: KeySeed) -> io::Result<()> {
-    let mut file = for_owner_only(OpenOptions::new().write(true).create_new(true)).open(path)?;
-    writeln!(file, "{}", encode(seed))?;
-    sync_all(&file)
-}
-
-/// Gives a complete file its name. A link fails if the name exists, so the first of two processes
-/// wins. Where the file system has no links, the last one does, and the file is still whole.
-fn publish(draft: &Path, path: &Path) -> io::Result<()> {
-    match fs::hard_link(draft, path) {
-        Err(_) if fs::symlink_metadata(path).is_err() => fs::rename(draft, path),
-        Ok(()) | Err(_) => Ok(()),
+    match private_file::create(path, &encode(new)) {
+        Ok(()) => load(path),
+        // The folder `/dev/fd`, which has a pipe's name, reports `NotFound`.
+        Err(error)
+            if matches!(
+                error.kind(),
+                InvalidFilename | NotFound | PermissionDenied | ReadOnlyFilesystem
+            ) =>
+        {
+            let file = path.display();
+            log::warn!(%file, %error, "cannot keep the node's key; each start has a new one");
+            Ok(new)
+        }
+        Err(error) => Err(error),
     }
 }
 
@@ -81,10 +78,13 @@ fn decode(line: &str) -> Option<KeySeed> {
 
 #[cfg(test)]
 mod tests {
-    use std::{sync::Barrier, thread};
+    use std::{fs, sync::Barrier, thread};
 
     use super::*;
-    use crate::{base::keys::PublicKeys, client::NodeOptions};
+    use crate::{
+        base::keys::PublicKeys,
+        client::{JoinFailed, NodeOptions},
+    };
 
     fn keys_with(secret_file: &Path) -> PublicKeys {
         let secret_file = Some(secret_file.to_owned());
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_or_unusable_file_is_kept_and_the_process_has_keys_of_its_own() {
+    fn a_damaged_file_is_an_error_and_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("secret");
         let (first, file) = (keys_with(&path), path_beside(&path));
@@ -116,13 +116,20 @@ mod tests {
         altered[30] = if whole[30] == b'A' { b'B' } else { b'A' };
         for damaged in [&altered[..], &whole[..60], b"", b"\xff"] {
             fs::write(&file, damaged).unwrap();
-            assert_eq!(load(&file).err().map(|it| it.kind()), Some(ErrorKind::InvalidData));
-            assert_ne!(keys_with(&path).signing, keys_with(&path).signing);
+            let options = NodeOptions { secret_file: Some(path.clone()), ..NodeOptions::default() };
+            let Err(JoinFailed::Secret { path: named, source }) = options.identity("") else {
+                panic!("{damaged:?} is accepted");
+            };
+            assert_eq!((&named, source.kind()), (&file, ErrorKind::InvalidData));
             assert_eq!(fs::read(&file).unwrap(), damaged);
         }
         fs::write(&file, whole).unwrap();
         assert_eq!(keys_with(&path).signing, first.signing);
+    }
 
+    #[test]
+    fn where_the_file_cannot_exist_the_process_has_keys_of_its_own() {
+        let dir = tempfile::tempdir().unwrap();
         // Unlike a read-only directory, a name that is too long stops root too.
         let longest = dir.path().join("s".repeat(255));
         assert_ne!(keys_with(&longest).signing, keys_with(&longest).signing);

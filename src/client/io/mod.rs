@@ -9,6 +9,7 @@ mod key_file;
 #[cfg(feature = "tools")]
 #[doc(hidden)]
 pub mod linkless;
+mod private_file;
 pub(super) mod proxy;
 pub(super) mod relay;
 pub(super) mod resolver;
