@@ -35,8 +35,9 @@ pub struct NodeOptions {
     /// chain, if it returns before its neighbours have linked to each other. If two programs share
     /// a file, the program that joins later takes over the identity.
     ///
-    /// The node's private keys are stored beside the file, with `.keys` appended to the name. If
-    /// they cannot be stored, they last only as long as the process.
+    /// The node's private keys are stored beside the file, with `.keys` appended to the name. In a
+    /// read-only directory that lacks that file, they last only as long as the process. The join
+    /// fails if the key file is damaged, or if the secret file was in use and is now empty.
     pub secret_file: Option<PathBuf>,
 }
 
