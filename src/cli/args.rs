@@ -129,7 +129,7 @@ pub(super) struct FormatArgs {
 }
 
 /// What a client needs for a private room, or a service with a private CA.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct AccessArgs {
     /// File with the room's shared token
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -146,7 +146,7 @@ pub(super) struct AccessArgs {
 }
 
 /// The arguments of every command that joins a room.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(super) struct JoinArgs {
     /// URL of the service, such as emnet://chain.example/lobby; or a list with commas
     pub(super) url: OsString,
@@ -227,6 +227,9 @@ pub(super) struct SendArgs {
     /// Name under which receivers save a single FILE
     #[arg(long, value_name = "NAME")]
     pub(super) save_as: Option<OsString>,
+    /// Skip links, pipes, sockets and devices in folders; do not fail
+    #[arg(long)]
+    pub(super) skip_special: bool,
     /// Start when this many receivers have answered
     #[arg(long, value_name = "COUNT", default_value = "1", value_parser = parse::receivers)]
     #[arg(allow_negative_numbers = true)]

@@ -96,9 +96,8 @@ const EXAMPLES: &str = "  \
       Show the instances and the leader. Scripts can read http://127.0.0.1:9180/status.
   EMNetChain node 127.0.0.1 --stdin
       Join the unnamed room of the service on this machine, and chat.
-  EMNetChain receive 127.0.0.1/files ./inbox
   EMNetChain send 127.0.0.1/files photos.zip
-      Send a file to every receiver in the room `files`.
+      Offer a file, and print the command that receives it.
   EMNetChain room show
   EMNetChain explain 203.0.113.7:4000
       Show a room, and why a socket is or is not linked.
@@ -267,26 +266,32 @@ neighbours have closed the gap, which takes about two seconds.
 Links are encrypted, and messages are signed. --details shows the key of each message's sender.";
 
 pub(super) const SEND: &str = "\
-Send files, folders or standard input to every `EMNetChain receive` in a room. The sender does
-not upload a copy for each receiver: every node forwards the data while it receives it. Symbolic
-links in folders are skipped.
+Send files, folders or standard input, and print the `EMNetChain receive` command that gets them.
+The sender does not upload a copy for each receiver: every node forwards the data while it
+receives it. Private files and standard input arrive with mode 600.
+
+Without a token, the command adds a secret part to the room's name, so that only those who get the
+printed command can join. A name that has such a part is used as it is. Like a token, it needs
+emnets:// or ?insecure to reach a public address.
 
 The command waits for a receiver. It then runs until every receiver that has answered has
 verified and saved the files, refused a file, or left. A receiver that joins late or loses its
-connection gets the parts that it has missed. After an interruption, run the same command to
-resume.
+connection gets the parts that it has missed. After an interruption, send again with the printed
+URL to resume.
 
-Exits with 0 if all those receivers have confirmed the files, with 74 if a FILE cannot be read,
-and otherwise with 69.";
+Exits with 0 if all those receivers have confirmed the files, with 2 if a folder has a symbolic
+link or another special file, with 74 if a FILE cannot be read, and otherwise with 69.";
 
 pub(super) const RECEIVE: &str = "\
 Save the files that `EMNetChain send` offers in a room, and forward them, until Ctrl-C.
 
+Use the URL that `send` has printed, or start first: without a token or --from, the command adds a
+secret part to a room's name that has none, and prints the `send` command for that room.
+
 A file gets its final name only after its SHA-256 digest is verified. The command never writes
 outside DIR, and never overwrites a file. It escapes a name that would be hidden or invalid on
 this system: .env becomes %2Eenv. An incomplete file is kept for a week, so that its transfer can
-be resumed. Any member of the room can send, so use a room with a token, or name the sender's
-key with --from.
+be resumed.
 
 With --once, exits with 0 if all files were saved, with 74 if the disk is full or fails, and
 otherwise with 69.";

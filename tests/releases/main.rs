@@ -8,6 +8,7 @@ mod legacy;
 mod rolling;
 mod rooms;
 mod rust;
+mod transfer;
 mod wheel;
 
 use std::{

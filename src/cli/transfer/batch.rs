@@ -7,6 +7,7 @@ use std::{
 };
 
 use super::{
+    access::PrivateEntries,
     blocks::{BlockSet, block_count},
     content::FileContent,
     download::Download,
@@ -23,6 +24,7 @@ pub(super) type EntryOutcome = (usize, Result<FilePlace, DownloadError>);
 
 pub(super) struct FileBatch {
     pub(super) list: FileList,
+    private: PrivateEntries,
     /// The number of entries that have been examined.
     examined: usize,
     /// Of the entry after those.
@@ -36,10 +38,19 @@ pub(super) struct FileBatch {
 }
 
 impl FileBatch {
-    pub(super) fn new(list: FileList) -> Self {
+    pub(super) fn new(list: FileList, private: PrivateEntries) -> Self {
         let (wanted, open, settled_blocks) =
             (BTreeSet::new(), BTreeMap::new(), list.blocks(0).start);
-        Self { list, examined: 0, search: None, wanted, wanted_bytes: 0, open, settled_blocks }
+        Self {
+            list,
+            private,
+            examined: 0,
+            search: None,
+            wanted,
+            wanted_bytes: 0,
+            open,
+            settled_blocks,
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -88,7 +99,7 @@ impl FileBatch {
             }
             self.want(entry, path, content, inbox, reserved)?;
         } else {
-            inbox.create_folder(&self.list.path(entry))?;
+            inbox.create_folder(&self.list.path(entry), self.private.access(entry))?;
         }
         self.examined = entry + 1;
         self.search = None;
@@ -103,10 +114,11 @@ impl FileBatch {
         inbox: &InboxDir,
         reserved: u64,
     ) -> Result<(), DownloadError> {
+        let access = self.private.access(entry);
         let draft = match content.size {
             // No block will come to open it.
-            0 => Some(inbox.drafts.create(&content)?),
-            _ => inbox.drafts.resume(&content),
+            0 => Some(inbox.drafts.create(&content, access)?),
+            _ => inbox.drafts.resume(&content, access),
         };
         let download = draft.map(|draft| Download::new(path, content, draft)).transpose()?;
         let needed = download.as_ref().map_or(content.size, Download::lacking_bytes);
@@ -147,7 +159,8 @@ impl FileBatch {
             && self.wanted.remove(&entry)
         {
             self.wanted_bytes -= content.size;
-            let (path, draft) = (self.local_path(entry, inbox), inbox.drafts.create(&content)?);
+            let path = self.local_path(entry, inbox);
+            let draft = inbox.drafts.create(&content, self.private.access(entry))?;
             self.open.insert(entry, Download::new(path, content, draft)?);
         }
         let Some(download) = self.open.get_mut(&entry) else { return Ok(None) };
@@ -206,7 +219,8 @@ mod tests {
     fn batch(files: u8, bytes: &[u8]) -> FileBatch {
         let content = Some(FileContent::of(bytes));
         let entry = |number| ListEntry { depth: 0, name: vec![b'a' + number], content };
-        FileBatch::new(FileList::new((0..files).map(entry).collect(), 0).unwrap())
+        let list = FileList::new((0..files).map(entry).collect(), 0).unwrap();
+        FileBatch::new(list, PrivateEntries::default())
     }
 
     #[test]

@@ -139,7 +139,7 @@ mod tests {
 
     use tempfile::{TempDir, tempdir};
 
-    use super::*;
+    use super::{super::access::EntryAccess::Ordinary, *};
 
     struct Rig {
         inbox: InboxDir,
@@ -154,7 +154,8 @@ mod tests {
 
         fn start(&self, bytes: &[u8]) -> Download {
             let (content, drafts) = (FileContent::of(bytes), &self.inbox.drafts);
-            let draft = drafts.resume(&content).unwrap_or_else(|| drafts.create(&content).unwrap());
+            let draft = drafts.resume(&content, Ordinary);
+            let draft = draft.unwrap_or_else(|| drafts.create(&content, Ordinary).unwrap());
             Download::new(self.inbox.local_path(&[b"f"]), content, draft).unwrap()
         }
 

@@ -14,11 +14,12 @@ use emnetchain_common::{
     platform::{
         disk,
         files::{has_one_name, leads_to, mode_and_owner, open_regular, rename_new, sync_dir},
+        private::for_owner_only,
         sync::sync_all,
     },
 };
 
-use super::content::FileContent;
+use super::{access::EntryAccess, content::FileContent};
 
 const PREFIX: &str = ".emnetchain-";
 const SUFFIX: &str = ".part";
@@ -40,8 +41,12 @@ pub(super) struct DraftFile {
 }
 
 impl DraftFile {
-    fn create(path: PathBuf, is_findable: bool) -> io::Result<Self> {
-        let file = File::options().read(true).write(true).create_new(true).open(&path)?;
+    fn create(path: PathBuf, access: EntryAccess, is_findable: bool) -> io::Result<Self> {
+        let mut options = File::options();
+        if access == EntryAccess::Private {
+            for_owner_only(&mut options);
+        }
+        let file = options.read(true).write(true).create_new(true).open(&path)?;
         Ok(Self { file, path, is_findable, is_kept: false })
     }
 
@@ -113,31 +118,35 @@ impl DraftStore {
     /// If no file can be created there.
     pub(super) fn open(dir: &Path) -> io::Result<Self> {
         let mut store = Self { dir: dir.to_owned(), owner: None };
-        store.owner = owner(&store.create_random("")?.file.metadata()?);
+        store.owner = owner(&store.create_random("", EntryAccess::Private)?.file.metadata()?);
         store.expire();
         Ok(store)
     }
 
     /// Creates a draft that no transfer will look for, with this text in its name.
-    pub(super) fn create_random(&self, text: &str) -> io::Result<DraftFile> {
+    pub(super) fn create_random(&self, text: &str, access: EntryAccess) -> io::Result<DraftFile> {
         let name = format!("{PREFIX}{:016x}{text}{SUFFIX}", getrandom::u64()?);
-        let draft = DraftFile::create(self.dir.join(name), false)?;
+        let draft = DraftFile::create(self.dir.join(name), access, false)?;
         // Only keeps others from expiring it.
         let _ = draft.file.try_lock();
         Ok(draft)
     }
 
-    pub(super) fn create(&self, content: &FileContent) -> io::Result<DraftFile> {
-        match DraftFile::create(self.path(content), true) {
+    pub(super) fn create(
+        &self,
+        content: &FileContent,
+        access: EntryAccess,
+    ) -> io::Result<DraftFile> {
+        match DraftFile::create(self.path(content, access), access, true) {
             Ok(draft) if draft.file.try_lock().is_ok() => Ok(draft),
             // Another transfer has the name, or the file system has no locks.
-            Ok(_) | Err(_) => self.create_random(""),
+            Ok(_) | Err(_) => self.create_random("", access),
         }
     }
 
     /// Takes the draft that an earlier transfer of this content has left.
-    pub(super) fn resume(&self, content: &FileContent) -> Option<DraftFile> {
-        let path = self.path(content);
+    pub(super) fn resume(&self, content: &FileContent, access: EntryAccess) -> Option<DraftFile> {
+        let path = self.path(content, access);
         let file = open_regular(&path, File::options().read(true).write(true)).ok()?;
         file.try_lock().ok()?;
         let about = file.metadata().ok()?;
@@ -147,8 +156,14 @@ impl DraftStore {
         is_usable.then(|| DraftFile { file, path, is_findable: true, is_kept: false })
     }
 
-    fn path(&self, content: &FileContent) -> PathBuf {
-        self.dir.join(format!("{PREFIX}{}{SUFFIX}", &content.hex_digest()[..32]))
+    /// A private file uses the other half of its digest, so that it never continues a draft that
+    /// another user may have open.
+    fn path(&self, content: &FileContent, access: EntryAccess) -> PathBuf {
+        let half = match access {
+            EntryAccess::Ordinary => 0..32,
+            EntryAccess::Private => 32..64,
+        };
+        self.dir.join(format!("{PREFIX}{}{SUFFIX}", &content.hex_digest()[half]))
     }
 
     /// Deletes the idle drafts that are too old or too many.
@@ -201,10 +216,13 @@ fn owner(about: &Metadata) -> Option<u32> {
 mod tests {
     use std::time::Duration;
 
-    use super::*;
+    use super::{
+        EntryAccess::{Ordinary, Private},
+        *,
+    };
 
     fn aged(store: &DraftStore, number: u8, seconds: u64) -> DraftFile {
-        let draft = store.create(&FileContent::of(&[number])).unwrap();
+        let draft = store.create(&FileContent::of(&[number]), Ordinary).unwrap();
         let time = UNIX_EPOCH + Duration::from_secs(clock::unix_seconds() - seconds);
         draft.file.set_modified(time).unwrap();
         draft
@@ -214,7 +232,7 @@ mod tests {
     fn idle_drafts_expire_by_age_and_number() {
         let dir = tempfile::tempdir().unwrap();
         let store = DraftStore::open(dir.path()).unwrap();
-        let exists = |number: u8| store.path(&FileContent::of(&[number])).exists();
+        let exists = |number: u8| store.path(&FileContent::of(&[number]), Ordinary).exists();
         let _in_use = aged(&store, 100, 2 * IDLE_SECONDS_MAX);
         assert!(aged(&store, 101, IDLE_SECONDS_MAX + 60).keep());
         assert!(aged(&store, 102, IDLE_SECONDS_MAX - 60).keep());
@@ -232,9 +250,26 @@ mod tests {
     fn an_open_draft_cannot_be_used_by_a_second_transfer() {
         let (dir, content) = (tempfile::tempdir().unwrap(), FileContent::of(b"x"));
         let store = DraftStore::open(dir.path()).unwrap();
-        let first = store.create(&content).unwrap();
-        assert!(store.resume(&content).is_none() && !store.create(&content).unwrap().keep());
-        assert!(leads_to(&store.path(&content), &first.file).unwrap());
+        let first = store.create(&content, Ordinary).unwrap();
+        assert!(store.resume(&content, Ordinary).is_none());
+        assert!(!store.create(&content, Ordinary).unwrap().keep());
+        assert!(leads_to(&store.path(&content, Ordinary), &first.file).unwrap());
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn a_private_file_has_only_private_drafts() {
+        let (dir, content) = (tempfile::tempdir().unwrap(), FileContent::of(b"x"));
+        let store = DraftStore::open(dir.path()).unwrap();
+        assert!(store.create(&content, Ordinary).unwrap().keep());
+        assert!(store.resume(&content, Private).is_none());
+        // The second draft finds its name taken.
+        let drafts = [(); 2].map(|()| store.create(&content, Private).unwrap());
+        for draft in &drafts {
+            let mode = mode_and_owner(&draft.file.metadata().unwrap());
+            assert!(mode.is_none_or(|(mode, _)| mode == 0o600));
+        }
+        assert_eq!(drafts.map(DraftFile::keep), [true, false]);
+        assert!(store.resume(&content, Private).is_some());
     }
 }

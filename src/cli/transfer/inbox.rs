@@ -6,10 +6,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use emnetchain_common::platform::files::{HAS_WINDOWS_NAMES, open_regular, sync_dir};
+use emnetchain_common::platform::files::{
+    HAS_WINDOWS_NAMES, create_private_dir, open_regular, sync_dir,
+};
 use indicatif::HumanBytes;
 
 use super::{
+    access::EntryAccess,
     blocks::block_count,
     content::{ContentCheck, FileContent},
     draft::DraftStore,
@@ -70,7 +73,8 @@ impl InboxDir {
         fs::create_dir_all(&dir)?;
         let drafts = DraftStore::open(&dir)?;
         // On other systems the file system decides: Linux may write to FAT or to a Windows share.
-        let is_lenient = !is_windows && drafts.create_random(WINDOWS_CHARACTERS).is_ok();
+        let is_lenient =
+            !is_windows && drafts.create_random(WINDOWS_CHARACTERS, EntryAccess::Private).is_ok();
         let rules = if is_lenient { NameRules::Unix } else { NameRules::Portable };
         Ok(Self { dir, rules, keeps_both, drafts })
     }
@@ -87,13 +91,22 @@ impl InboxDir {
     }
 
     /// Creates the folder of a sender's path, unless it is there.
-    pub(super) fn create_folder(&self, names: &[&[u8]]) -> Result<(), DownloadError> {
+    pub(super) fn create_folder(
+        &self,
+        names: &[&[u8]],
+        access: EntryAccess,
+    ) -> Result<(), DownloadError> {
         let full = self.resolve(&self.local_path_with(names, safe_folder_name))?;
-        match fs::create_dir(&full) {
-            Ok(()) => Ok(full.parent().map_or(Ok(()), sync_dir)?),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_folder(&full),
-            Err(error) => Err(error.into()),
+        let created = match access {
+            EntryAccess::Ordinary => fs::create_dir(&full),
+            EntryAccess::Private => create_private_dir(&full),
+        };
+        match created {
+            Ok(()) => full.parent().map_or(Ok(()), sync_dir)?,
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Err(error) => return Err(error.into()),
         }
+        check_folder(&full)
     }
 
     /// Returns the full path, having checked that no link leads to it.
@@ -204,7 +217,7 @@ mod tests {
         ] {
             let dir = tempfile::tempdir().unwrap();
             let inbox = InboxDir::open_on(dir.path(), false, true).unwrap();
-            inbox.create_folder(&[name.as_bytes()]).unwrap();
+            inbox.create_folder(&[name.as_bytes()], EntryAccess::Ordinary).unwrap();
             let file = inbox.resolve(&inbox.local_path(&[name.as_bytes(); 2])).unwrap();
             assert_eq!(file, inbox.dir.join(saved).join(saved));
             let entries = fs::read_dir(&dir).unwrap().map(|it| it.unwrap().file_name());

@@ -253,7 +253,7 @@ fn first_stage(
         }
     };
     let list = FileList::new(vec![ListEntry { depth: 0, name, content: Some(content) }], 0)?;
-    Ok(IncomingStage::Saving(FileBatch::new(list).into()))
+    Ok(IncomingStage::Saving(FileBatch::new(list, offer.private.clone()).into()))
 }
 
 fn read_list(offer: &TransferOffer, bytes: &[u8]) -> Result<IncomingStage, DownloadError> {
@@ -265,5 +265,5 @@ fn read_list(offer: &TransferOffer, bytes: &[u8]) -> Result<IncomingStage, Downl
     if offer.details != Some(OfferDetails::List(list.totals)) {
         return Err(ListError::Invalid.into());
     }
-    Ok(IncomingStage::Saving(FileBatch::new(list).into()))
+    Ok(IncomingStage::Saving(FileBatch::new(list, offer.private.clone()).into()))
 }

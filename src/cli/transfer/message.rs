@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{content::FileContent, list::ListTotals};
+use super::{access::PrivateEntries, content::FileContent, list::ListTotals};
 
 /// Tells these messages from those of other programs in the chain. The last byte is the version.
 const PREFIX: &[u8] = b"EMFT\x01";
@@ -49,7 +49,7 @@ pub(super) struct OfferedFile {
 /// What the header of an offer has no field for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum OfferDetails {
-    /// The file's own name, where the header has a substitute.
+    /// The file's own name, where the header has a substitute or the file is private.
     Name(Vec<u8>),
     /// The offered file is a list of files, whose blocks follow its own.
     List(ListTotals),
@@ -59,17 +59,24 @@ pub(super) enum OfferDetails {
 pub(super) struct TransferOffer {
     pub(super) file: OfferedFile,
     pub(super) details: Option<OfferDetails>,
+    /// Follows the details in the payload, so it is empty without them.
+    pub(super) private: PrivateEntries,
 }
 
 impl TransferOffer {
     pub(super) fn new(file: OfferedFile, payload: &[u8]) -> Self {
-        let details = postcard::from_bytes(&payload[..payload.len().min(HEADER_BYTES_MAX)]);
-        Self { file, details: details.ok() }
+        let start = &payload[..payload.len().min(HEADER_BYTES_MAX)];
+        let (details, private) = match postcard::take_from_bytes(start) {
+            Ok((details, rest)) => (Some(details), &payload[start.len() - rest.len()..]),
+            Err(_) => (None, &[][..]),
+        };
+        Self { file, details, private: PrivateEntries::from_bytes(private) }
     }
 
     pub(super) fn payload(&self) -> Vec<u8> {
         let encode = |it| postcard::to_vec(it).expect("all details can be encoded");
-        self.details.as_ref().map(encode).unwrap_or_default()
+        let details = self.details.as_ref().map(encode).unwrap_or_default();
+        [&details, self.private.as_bytes()].concat()
     }
 
     pub(super) fn is_list(&self) -> bool {
@@ -161,12 +168,17 @@ mod tests {
             assert_eq!(message.encode(), bytes);
             assert_eq!(TransferMessage::decode(&bytes), Some(message));
         }
-        for (details, payload) in [
-            (None, &b""[..]),
-            (Some(OfferDetails::Name(b"f?".into())), b"\0\x02f?"),
-            (Some(OfferDetails::List(ListTotals { files: 2, bytes: 3 })), b"\x01\x02\x03"),
+        let list = Some(OfferDetails::List(ListTotals { files: 2, bytes: 3 }));
+        let long = [&b"\x01\x02\x03"[..], &[7; 2 * HEADER_BYTES_MAX]].concat();
+        for (details, private, payload) in [
+            (None, &b""[..], &b""[..]),
+            (Some(OfferDetails::Name(b"f?".into())), b"", b"\0\x02f?"),
+            (Some(OfferDetails::Name(b"f".into())), b"\x01", b"\0\x01f\x01"),
+            (list.clone(), b"", b"\x01\x02\x03"),
+            (list, &long[3..], &long),
         ] {
-            let offer = TransferOffer { file: file(), details };
+            let private = PrivateEntries::from_bytes(private);
+            let offer = TransferOffer { file: file(), details, private };
             assert_eq!(offer.payload(), payload);
             assert_eq!(TransferOffer::new(file(), payload), offer);
         }

@@ -5,12 +5,14 @@
 //! their state every second, so the first pass, a late start and a resumption are the same case.
 //!
 //! - Both sides: the messages (`message`), the files in a transfer (`list`), their digests
-//!   (`content`), sets of blocks (`blocks`), safe names (`name`), and the output (`screen`).
-//! - `send` reads its arguments (`gather`), serves them as blocks (`source`), and follows its
-//!   receivers (`upload`).
+//!   (`content`), which of them are private (`access`), sets of blocks (`blocks`), safe names
+//!   (`name`), the room (`room`), and the output (`screen`).
+//! - `send` lists its arguments (`walk`), reads them (`gather`), serves them as blocks (`source`),
+//!   and follows its receivers (`upload`).
 //! - `receive` follows its senders. An offer (`incoming`) has files (`batch`), each of which
 //!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox`.
 
+mod access;
 mod batch;
 mod blocks;
 mod content;
@@ -23,10 +25,12 @@ mod list;
 mod message;
 mod name;
 pub(super) mod receive;
+mod room;
 mod screen;
 pub(super) mod send;
 mod source;
 mod upload;
+mod walk;
 
 use std::time::Duration;
 

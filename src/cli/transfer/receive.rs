@@ -18,6 +18,7 @@ use super::{
     incoming::{IncomingTransfer, Reception},
     message::{ReceiverState, TransferHeader, TransferMessage, TransferOffer},
     message_of,
+    room::TransferRoom,
     screen::{TransferScreen, describe_node, describe_proof, shown},
 };
 use crate::cli::{args::ReceiveArgs, failure::Failure, joining};
@@ -33,10 +34,16 @@ const REPLACED_TICKS: u64 = 3;
 
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// Without this hint, a receiver and a sender with the same URL would both wait forever.
+const OPEN_ROOM: &str = "`send` does not use this room without a token, because anybody can join \
+                         it; use the URL that `send` prints, or give both commands a token";
+
 /// A sender, and its number for a transfer.
 type TransferKey = (MemberId, u64);
 
 pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
+    let room = TransferRoom::parse(&args.transfer.join)?;
+    let room = if args.from.is_empty() { room.into_private()? } else { room };
     if args.dir.is_file() {
         return Err(Failure::disk(format!("cannot save files in {:?}: not a directory", args.dir)));
     }
@@ -44,9 +51,14 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
         .map_err(|error| Failure::disk(format!("cannot save files in {:?}: {error}", args.dir)))?;
     let reception = Reception { inbox, screen: TransferScreen::default(), size_max: args.max_size };
     joining::run_node(
-        &args.transfer.join,
+        &room.join,
         |builder| builder.event_queue_bytes(EVENT_QUEUE_BYTES),
         async |node, name| {
+            if let Some(command) = room.command("send", "FILE") {
+                reception.screen.invite("to send files here, run", &command)?;
+            } else if !room.is_private() {
+                reception.screen.warn(OPEN_ROOM);
+            }
             let place = describe_place(&args.dir);
             let reporter = TransferReporter { node: node.sender(), name: shown(&name), place };
             let (transfers, ignored) = Default::default();

@@ -14,7 +14,7 @@ use super::{
     content::FileContent,
     message::{OfferDetails, TransferOffer},
 };
-use crate::cli::table::counted;
+use crate::cli::{failure::Failure, table::counted};
 
 const BAR: &str = "{msg:24!} {wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
 
@@ -33,6 +33,18 @@ impl TransferScreen {
         if !self.has_failed.get() {
             self.has_failed.set(self.bars.suspend(|| try_say(&format!("{line}\n"))).is_err());
         }
+    }
+
+    /// Prints the other side's command, on a line of its own so that it is easy to copy.
+    ///
+    /// # Errors
+    /// If it cannot be printed, because nobody could then find the room.
+    pub(super) fn invite(&self, introduction: &str, command: &str) -> Result<(), Failure> {
+        self.say(&format!("{introduction}:\n  {command}"));
+        if self.has_failed.get() {
+            return Err(Failure::disk("cannot print the command that the other side needs"));
+        }
+        Ok(())
     }
 
     pub(super) fn warn(&self, line: &str) {

@@ -23,9 +23,11 @@ use super::{
     heartbeats,
     message::{TransferHeader, TransferMessage},
     message_of,
+    room::TransferRoom,
     screen::{TransferScreen, describe_offer, label, show_progress, shown},
     source::TransferSource,
     upload::{Fate, Upload, UploadStep},
+    walk::walk,
 };
 use crate::cli::{
     args::SendArgs,
@@ -39,12 +41,13 @@ use crate::cli::{
 const OFFER_BLOCKS: u64 = 16;
 
 pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
+    let room = TransferRoom::parse(&args.transfer.join)?.into_private()?;
     let screen = TransferScreen::default();
-    let source = TransferSource::new(gather(&args.files, args.save_as.as_deref(), &screen)?)?;
+    let source = TransferSource::new(gather(walk(args, &screen)?, &screen)?)?;
     let transfer = getrandom::u64()
         .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
     joining::run_node(
-        &args.transfer.join,
+        &room.join,
         |builder| {
             let builder = builder.event_queue_bytes(EVENT_QUEUE_BYTES);
             args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
@@ -52,6 +55,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
         async |node, name| {
             let sender = FileSender {
                 args,
+                room: &room,
                 name,
                 transfer,
                 node: node.sender(),
@@ -64,7 +68,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
                 was_busy: Cell::new(false),
                 uploaded: Cell::new(0),
             };
-            sender.run(node).await
+            sender.run(node).await.inspect_err(|_| sender.say_how_to_resume())
         },
     )
 }
@@ -72,6 +76,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
 /// Sends and listens concurrently, because a broadcast may wait for long.
 struct FileSender<'a> {
     args: &'a SendArgs,
+    room: &'a TransferRoom,
     name: String,
     transfer: u64,
     node: NodeSender,
@@ -92,6 +97,9 @@ impl FileSender<'_> {
     async fn run(&self, node: &mut Node) -> Result<Exit, Failure> {
         let (file, wanted) = (describe_offer(&self.source.offer), self.args.receivers);
         self.screen.say(&format!("offering {file}\nthis sender's key is {}", node.key()));
+        if let Some(command) = self.room.command("receive", "inbox --once") {
+            self.screen.invite(&format!("to receive {}, run", self.noun()), &command)?;
+        }
         self.screen.say(&format!("waiting for {}", receivers(wanted)));
         let outcome = tokio::select! {
             // If the node ends, its last event says why.
@@ -117,6 +125,13 @@ impl FileSender<'_> {
         }
         self.screen.say(&summary);
         Ok(self.screen.success())
+    }
+
+    /// The same command would choose another room than the one in which the receivers wait.
+    fn say_how_to_resume(&self) {
+        if let Some(url) = self.room.new_url().filter(|_| self.upload.borrow().answered() > 0) {
+            self.screen.say(&format!("to resume with the same receivers, use the URL {url}"));
+        }
     }
 
     fn noun(&self) -> &'static str {

@@ -3,12 +3,14 @@
 use std::{cell::RefCell, fs::File};
 
 use super::{
+    access::EntryAccess,
     blocks::{BLOCK_BYTES, block_count},
     content::FileContent,
-    gather::{EntryOrigin, Gathered, beyond_limit, open_source, unreadable},
+    gather::{EntryOrigin, Gathered, open_source},
     list::{FileList, ListEntry},
     message::{OfferDetails, OfferedFile, TransferOffer},
     name::{NameRules, safe_name},
+    walk::{beyond_limit, unreadable},
 };
 use crate::cli::failure::Failure;
 
@@ -25,7 +27,7 @@ pub(super) struct TransferSource {
 
 impl TransferSource {
     pub(super) fn new(found: Gathered) -> Result<Self, Failure> {
-        let Gathered { entries, origins, spool, latest } = found;
+        let Gathered { entries, private, origins, spool, latest } = found;
         let single = if let [ListEntry { content, .. }] = entries[..] { content } else { None };
         let encoded_list = match single {
             Some(_) => Vec::new(),
@@ -36,13 +38,14 @@ impl TransferSource {
         let own_name = list.path(0)[0];
         let name = safe_name(own_name, NameRules::Portable);
         let offer = if let Some(content) = single {
-            let is_changed = name.as_bytes() != own_name;
-            let details = is_changed.then(|| OfferDetails::Name(own_name.to_vec()));
-            TransferOffer { file: OfferedFile { name, content }, details }
+            let has_details =
+                name.as_bytes() != own_name || private.access(0) == EntryAccess::Private;
+            let details = has_details.then(|| OfferDetails::Name(own_name.to_vec()));
+            TransferOffer { file: OfferedFile { name, content }, details, private }
         } else {
             // The slash makes a receiver that knows no lists refuse, instead of saving the list.
             let file = OfferedFile { name: name + "/", content: FileContent::of(&encoded_list) };
-            TransferOffer { file, details: Some(OfferDetails::List(list.totals)) }
+            TransferOffer { file, details: Some(OfferDetails::List(list.totals)), private }
         };
         Ok(Self { offer, encoded_list, list, origins, spool, latest: latest.into() })
     }

@@ -1,5 +1,7 @@
 //! `EMNetChain send` and `receive` on loopback: outcomes, errors, and a peer that breaks the rules.
 
+mod privacy;
+
 use std::{
     ffi::OsStr,
     fs::{self, File},
@@ -26,17 +28,19 @@ const BLOCK: usize = 1 << 16;
 struct Scene {
     service: Service,
     dir: TempDir,
+    room: &'static str,
 }
 
 impl Scene {
     fn new() -> Self {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("abc"), "abc").unwrap();
-        Self { service: Service::start(&dir.path().join("data"), &[]), dir }
+        let room = "files.secret-0123456789abcdef0123456789abcdef";
+        Self { service: Service::start(&dir.path().join("data"), &[]), dir, room }
     }
 
     fn url(&self) -> String {
-        format!("emnet://{}/files", self.service.chain())
+        format!("emnet://{}/{}", self.service.chain(), self.room)
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -425,6 +429,7 @@ fn a_symlink_or_hard_link_at_the_path_of_a_partial_file_is_not_written_through()
 fn files_arrive_whatever_their_names() {
     let names = [
         (&b".env"[..], "%2Eenv"),
+        (b"GIT~1", "GIT%7E1"),
         (b"Why?.mp3", "Why?.mp3"),
         (b"aux.c", "aux.c"),
         (b"backup-2026-01-31T14:00:00.tar", "backup-2026-01-31T14:00:00.tar"),
@@ -461,7 +466,8 @@ fn files_folders_and_streams_arrive_in_one_session() {
     let receivers = ["a --once", "b --once"].map(|it| scene.receiver(it));
     ["fifo", "dir/fifo"].iter().for_each(|it| crate::support::make_fifo(&scene.path(it)));
     let script = r#"echo named >fifo & echo piped | "$@""#;
-    let sender = scene.start_in_shell(script, "send abc dir/ - fifo /proc/version --receivers 2");
+    let line = "send abc dir/ - fifo /proc/version --receivers 2 --skip-special";
+    let sender = scene.start_in_shell(script, line);
     sender.exits(0, &["offering 6 files", "skipped \"dir/link\"", "skipped \"dir/fifo\""]);
     for (receiver, dir) in receivers.into_iter().zip(["a", "b"]) {
         receiver.exits(0, &["saved dir/inner/large", "received 6 files"]);
