@@ -35,7 +35,7 @@ fn peak_memory(process: &Terminal) -> Option<u64> {
 /// until the last receiver has the file. The receiver `victim` is killed halfway through.
 fn measure(lab: &Lab, file: &Path, count: usize, victim: Option<usize>) -> Duration {
     let bytes = file.metadata().unwrap().len();
-    let chain = format!("files-{bytes}-{count}-{}", victim.is_some());
+    let chain = format!("{bytes}-{count}-{}", victim.is_some());
     let mut receivers = lab.receivers(&chain, count);
     let started = clock::now();
     let mut sender = lab.sender(&chain, file, count, "30s");

@@ -73,6 +73,11 @@ impl Lab {
         path
     }
 
+    /// The lab's service has a public address and no TLS.
+    fn transfer_url(&self, chain: &str) -> String {
+        self.url(&format!("{chain}.secret-{:032}?insecure", 0))
+    }
+
     /// Starts receivers on the hosts after the first. They are in the chain in this order.
     pub(super) fn receivers(&self, chain: &str, count: usize) -> Vec<Receiver> {
         (1..=count).map(|host| self.receiver(chain, host)).collect()
@@ -92,7 +97,7 @@ impl Lab {
         let dir = self.dir.path().join(format!("{chain}-{host}"));
         let mut command = self.net.host(self.sites[host]).command("env");
         command.args(wrapper).arg(program());
-        command.args(["receive", &self.url(chain), "--timeout", "5min"]).arg(&dir);
+        command.args(["receive", &self.transfer_url(chain), "--timeout", "5min"]).arg(&dir);
         let terminal = Terminal::start(command);
         terminal.expect("waiting for files");
         Receiver { terminal, dir }
@@ -101,7 +106,7 @@ impl Lab {
     /// Starts a sender on the first host. It follows the last receiver in the chain.
     pub(super) fn sender(&self, chain: &str, file: &Path, count: usize, timeout: &str) -> Terminal {
         let mut command = self.net.host(self.sites[0]).command(program());
-        command.args(["send", &self.url(chain)]).arg(file);
+        command.args(["send", &self.transfer_url(chain)]).arg(file);
         command.args(["--receivers", &count.to_string(), "--timeout", timeout]);
         Terminal::start(command)
     }

@@ -178,6 +178,7 @@ fn three_processors_exchange_signed_messages_and_files_in_a_strict_room() {
     let mut random = TestRng::new();
     let bytes = Vec::from_iter((0..3_000_000).map(|_| random.next() as u8));
     fs::write(dir.path().join("file"), &bytes).unwrap();
+    let url = format!("{url}.secret-{:032}", 0);
     for sender in all {
         let receivers = Vec::from_iter(all.into_iter().filter(|it| *it != sender).map(|it| {
             let folder = format!("{sender:?}-to-{it:?}");
