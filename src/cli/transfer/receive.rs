@@ -52,7 +52,7 @@ pub(in crate::cli) fn run(args: &ReceiveArgs) -> Result<Exit, Failure> {
     let reception = Reception { inbox, screen: TransferScreen::default(), size_max: args.max_size };
     joining::run_node(
         &room.join,
-        |builder| builder.event_queue_bytes(EVENT_QUEUE_BYTES),
+        |builder| room.protect(builder).event_queue_bytes(EVENT_QUEUE_BYTES),
         async |node, name| {
             if let Some(command) = room.command("send", "FILE") {
                 reception.screen.invite("to send files here, run", &command)?;

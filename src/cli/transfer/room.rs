@@ -1,7 +1,11 @@
 //! The room of a transfer. Anybody who knows an open room's name can join it, so without a token
 //! the name gets a *secret part*, and the other side learns it from a printed command.
 
-use emnetchain_client::client::{ChainBuilder, JoinFailed, Node, ServiceUrl};
+use emnetchain_client::{
+    check_url,
+    client::{ChainBuilder, JoinFailed, Node, ServiceUrl},
+    with_secret_room,
+};
 use emnetchain_common::base::{
     limits::{CHAIN_NAME_BYTES_MAX, SEATED_NAME_BYTES_MAX},
     sanitise::plain,
@@ -27,7 +31,7 @@ impl TransferRoom {
     pub(super) fn parse(args: &JoinArgs) -> Result<Self, Failure> {
         let urls = args.url.to_string_lossy();
         let builder = args.room.iter().fold(Node::builder(&urls), ChainBuilder::room);
-        emnetchain_client::check_url(&builder).map_err(JoinFailed::from)?;
+        check_url(&builder).map_err(JoinFailed::from)?;
         let first = urls.split(',').next().unwrap_or_default();
         let url = ServiceUrl::with_room(first, args.room.as_deref()).map_err(JoinFailed::from)?;
         Ok(Self { join: args.clone(), name: url.name, is_new: false })
@@ -55,6 +59,11 @@ impl TransferRoom {
         self.join.url = urls.join(",").into();
         self.join.room = None;
         Ok(Self { name, is_new: true, ..self })
+    }
+
+    /// A name with a secret part admits whoever reads it, so it needs TLS as a token does.
+    pub(super) fn protect(&self, builder: ChainBuilder) -> ChainBuilder {
+        if has_secret_part(&self.name) { with_secret_room(builder) } else { builder }
     }
 
     /// Returns the URL as a word for a shell, if the user has not given it.

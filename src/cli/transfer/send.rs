@@ -49,7 +49,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
     joining::run_node(
         &room.join,
         |builder| {
-            let builder = builder.event_queue_bytes(EVENT_QUEUE_BYTES);
+            let builder = room.protect(builder).event_queue_bytes(EVENT_QUEUE_BYTES);
             args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
         },
         async |node, name| {

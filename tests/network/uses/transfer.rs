@@ -124,6 +124,36 @@ impl Lab {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq"]
+fn a_secret_name_reaches_a_public_address_only_with_insecure() {
+    let lab = Lab::new(2);
+    let (file, open) = (lab.random_file(1000), lab.url("files"));
+    let run = |host: usize, line: &str| {
+        let mut command = lab.net.host(lab.sites[host]).command("env");
+        command.arg("-C").arg(lab.dir.path()).arg(format!("PROGRAM={}", program()));
+        command.args(["sh", "-c", &format!("exec \"$PROGRAM\" {line}")]);
+        Terminal::start(command)
+    };
+    let capture = lab.net.capture(lab.sites[0]);
+    for url in [open.clone(), format!("{open}.secret-{:032}", 0)] {
+        for line in [format!("send {url} {FILE_NAME}"), format!("receive {url} inbox")] {
+            run(0, &line).exits(2, &["secret name is not sent without TLS", "?insecure"]);
+        }
+    }
+    assert!(!capture.contains("secret-"));
+
+    let sender = run(0, &format!("send '{open}?insecure' {FILE_NAME}"));
+    sender.expect("waiting for");
+    let output = sender.output();
+    let printed = output.lines().find_map(|it| it.strip_prefix("  EMNetChain ")).unwrap();
+    run(1, printed).exits(0, &[]);
+    sender.exits(0, &[]);
+    let saved = lab.dir.path().join("inbox").join(FILE_NAME);
+    assert_eq!(fs::read(saved).unwrap(), fs::read(file).unwrap());
+    assert!(capture.contains("secret-"));
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
 fn a_file_arrives_whole_although_a_middle_node_is_killed() {
     let mut lab = Lab::new(5);
     lab.slow_down();
