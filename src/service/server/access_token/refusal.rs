@@ -4,7 +4,10 @@ use crate::base::limits::USER_BYTES_MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessRefusal {
-    #[error("this service requires an access token; the application's back end issues it")]
+    #[error(
+        "this service requires an access token; the application's back end issues it (or the \
+         operator sets --access-tokens optional)"
+    )]
     Missing,
     #[error("this service has no keys for access tokens (--access-keys-file)")]
     NoKeys,
@@ -36,7 +39,10 @@ pub enum BadClaim {
     Size,
     #[error("aud does not name this service's --access-audience")]
     Audience,
-    #[error("aud is missing, and must name this service's --access-audience")]
+    #[error(
+        "aud is missing, and must name this service's --access-audience (or the operator sets \
+         --access-audience-required off)"
+    )]
     NoAudience,
     #[error("emnet must be an object with no keys but moderate, exclusive, write and manage")]
     Grants,
