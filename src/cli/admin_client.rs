@@ -8,13 +8,18 @@
 //! A proxy answers 502 both when its instance is stopped and when the instance dies in the middle
 //! of a request. So a harmless probe precedes each change. It keeps the change away from an
 //! instance that is already down, and only a fault during the request leaves the outcome unknown.
+//! The answer to a probe also says where the instance keeps its own admin token, so every other
+//! request that needs that token is probed for too.
 
 use std::time::Duration;
 
 use axum::{body::Bytes, http::Method};
 use emnetchain_service::{
     config::Sources,
-    ops::api::{ApiMessage, Status},
+    ops::{
+        api::{ApiMessage, Status},
+        http::access::is_for_back_ends,
+    },
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use serde::{Serialize, de::DeserializeOwned};
@@ -53,7 +58,7 @@ impl AdminClient {
 
     /// Chooses an instance for several requests that belong together.
     pub(super) fn choose(&self) -> Result<AdminEndpoint, Failure> {
-        let mut search = InstanceSearch::new(self.endpoints(), false);
+        let mut search = InstanceSearch::new(self.endpoints(), true);
         runtime()?.block_on(search.next_live())
     }
 
@@ -89,7 +94,8 @@ impl AdminClient {
 
     fn call(&self, method: &Method, path: &str, body: &Bytes) -> Result<JsonResponse, Failure> {
         let is_change = method != Method::GET;
-        let mut search = InstanceSearch::new(self.endpoints(), is_change);
+        let needs_token = is_change || is_for_back_ends(path);
+        let mut search = InstanceSearch::new(self.endpoints(), needs_token);
         runtime()?.block_on(async {
             loop {
                 let endpoint = search.next_live().await?;
@@ -111,19 +117,23 @@ struct InstanceSearch {
     /// An entry becomes `None` when it is chosen, or when its probe fails.
     untried: Vec<Option<AdminEndpoint>>,
     failures: Vec<Failure>,
-    is_change: bool,
+    needs_token: bool,
 }
 
 impl InstanceSearch {
-    fn new(endpoints: Vec<AdminEndpoint>, is_change: bool) -> Self {
-        Self { untried: endpoints.into_iter().map(Some).collect(), failures: Vec::new(), is_change }
+    fn new(endpoints: Vec<AdminEndpoint>, needs_token: bool) -> Self {
+        Self {
+            untried: endpoints.into_iter().map(Some).collect(),
+            failures: Vec::new(),
+            needs_token,
+        }
     }
 
     /// Returns the first untried address that answers a probe. The probes overlap, so a host that
     /// hangs costs only its head start, and a slow instance still gets the full timeout.
     async fn next_live(&mut self) -> Result<AdminEndpoint, Failure> {
-        // A read with no alternative gains nothing from a probe.
-        if !self.is_change
+        // A view with no alternative gains nothing from a probe.
+        if !self.needs_token
             && let [only] = &mut self.untried[..]
             && let Some(only) = only.take()
         {
@@ -134,7 +144,7 @@ impl InstanceSearch {
         let mut probes = FuturesUnordered::new();
         loop {
             if let Some((index, endpoint)) = waiting.next() {
-                probes.push(async move { (index, endpoint.probe().await.map(|()| endpoint)) });
+                probes.push(async move { (index, endpoint.probe().await) });
             }
             let Ok(finished) = timeout(PROBE_HEAD_START, probes.next()).await else { continue };
             let Some((index, result)) = finished else {

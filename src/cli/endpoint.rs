@@ -10,7 +10,7 @@ use std::{
 
 use axum::{
     body::{Body, Bytes, to_bytes},
-    http::{Method, Request, Response, StatusCode, header},
+    http::{HeaderMap, Method, Request, Response, StatusCode, header},
 };
 use emnetchain_client::TlsClient;
 use emnetchain_common::{
@@ -24,7 +24,10 @@ use emnetchain_common::{
 use emnetchain_service::{
     cluster::rpc::transport::Stream,
     config::{Setting, Sources, ValueError},
-    ops::http::{DEFAULT_ADDR, access::CLI_USER_AGENT},
+    ops::http::{
+        Addressee, DEFAULT_ADDR,
+        access::{CLI_USER_AGENT, LocalToken},
+    },
 };
 use futures_util::StreamExt as _;
 use hyper::{body::Body as _, client::conn::http1};
@@ -33,7 +36,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
 use tokio::{net::TcpStream, time::timeout};
 
-use super::failure::Failure;
+use super::{failure::Failure, named_instance::NamedInstance};
 
 /// Longer than the server's own timeout for a membership change.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -63,6 +66,11 @@ pub(super) struct AdminEndpoint {
     /// Whether the token may cross a public network in plaintext.
     is_insecure: bool,
     token: Option<String>,
+    /// Without `token`: the instance's own token once a probe has found its file, or why that file
+    /// cannot be read.
+    local_token: Option<Result<LocalToken, Failure>>,
+    /// Which instance must answer, if the address is one of this machine.
+    addressee: Option<Addressee>,
 }
 
 /// A failed request, by what it may have done (`deploy/http.md`, "The outcome of a change").
@@ -185,9 +193,12 @@ impl AdminEndpoint {
         let tls =
             matches!(address, InstanceAddr::Secure(_)).then(|| TlsClient::new(None)).transpose()?;
         let is_insecure = matches!(address, InstanceAddr::Insecure(_));
+        let named = NamedInstance::of(sources)?;
         let address = match address {
             InstanceAddr::At(it) | InstanceAddr::Insecure(it) | InstanceAddr::Secure(it) => it,
-            InstanceAddr::Auto => DEFAULT_ADDR.to_string(),
+            InstanceAddr::Auto => {
+                named.as_ref().and_then(|it| it.last_address).unwrap_or(DEFAULT_ADDR).to_string()
+            }
             InstanceAddr::Off => {
                 return Err(Failure::usage("--http-addr is off; give an instance's address"));
             }
@@ -199,27 +210,31 @@ impl AdminEndpoint {
             text.map_err(|error| Failure::usage(format!("--admin-token-file {file}: {error}")))
         };
         let token = token_file.as_ref().map(read).transpose()?;
-        Ok(Self {
-            address,
-            pinned: None,
-            tls,
-            is_insecure,
-            token: token.map(|text| text.trim().to_owned()),
-        })
+        let token = token.map(|text| text.trim().to_owned());
+        let addressee = named.map(|it| it.addressee);
+        Ok(Self { address, pinned: None, tls, is_insecure, token, local_token: None, addressee })
     }
 
-    /// Fails if the instance is down or hangs, even if its proxy accepts connections.
-    pub(super) async fn probe(&self) -> Result<(), Failure> {
-        let mut request = self.request(Method::GET, PROBE_PATH, Body::empty())?;
+    /// Fails if the instance is down or hangs, even if its proxy accepts connections. Otherwise
+    /// returns this endpoint, with the instance's own token if no other token was given.
+    pub(super) async fn probe(&self) -> Result<Self, Failure> {
         // A denial is a sign of life too, and a wrong token must not count twice towards its limit.
-        request.headers_mut().remove(header::AUTHORIZATION);
+        let anonymous = Self { token: None, local_token: None, ..self.clone() };
+        let mut request = anonymous.request(Method::GET, PROBE_PATH, Body::empty())?;
+        let (stream, is_local) = anonymous.open(&mut request, RESPONSE_TIMEOUT).await?;
         let read = async |response: Response<Body>| {
+            let path = LocalToken::path_named_by(response.headers());
+            let local_token = path.filter(|_| is_local && self.token.is_none()).map(|path| {
+                let name = plain(&path.to_string_lossy());
+                LocalToken::read(path)
+                    .map_err(|error| Failure::disk(format!("cannot read {name}: {error}")))
+            });
             if response.status().is_server_error() {
                 self.read(response).await?;
             }
-            Ok(())
+            Ok(Self { local_token, ..self.clone() })
         };
-        self.send(request, RESPONSE_TIMEOUT, read).await
+        self.exchange(stream, request, RESPONSE_TIMEOUT, read).await
     }
 
     /// Sends a request once, and returns its successful response.
@@ -231,7 +246,7 @@ impl AdminEndpoint {
     ) -> Result<JsonResponse, CallFailure> {
         let mut request = self.request(method, path, body.into()).map_err(CallFailure::Refused)?;
         let stream = self.open(&mut request, RESPONSE_TIMEOUT).await;
-        let stream = stream.map_err(CallFailure::Unserved)?;
+        let (stream, _) = stream.map_err(CallFailure::Unserved)?;
         let read = async |response| Ok(self.read(response).await);
         let answer = self.exchange(stream, request, RESPONSE_TIMEOUT, read).await;
         let json = answer.map_err(CallFailure::InDoubt)??;
@@ -245,10 +260,14 @@ impl AdminEndpoint {
         last_id: &str,
         mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> StreamEnd {
+        let endpoint = match self.with_token() {
+            Ok(endpoint) => endpoint,
+            Err(why) => return StreamEnd::Lost(why),
+        };
         let read = async |response: Response<Body>| {
             let status = response.status();
             if status != StatusCode::OK {
-                let why = self.read(response).await.expect_err("only 200 is a success").into();
+                let why = endpoint.read(response).await.expect_err("only 200 is a success").into();
                 let is_final = status.is_client_error() || status == StatusCode::NOT_IMPLEMENTED;
                 return if is_final { Ok(why) } else { Err(why) };
             }
@@ -262,9 +281,18 @@ impl AdminEndpoint {
         };
         let end = self.request(Method::GET, path, Body::empty()).and_then(|mut request| {
             request.headers_mut().insert("last-event-id", last_id.parse().map_err(Failure::usage)?);
-            runtime()?.block_on(self.send(request, WATCH_TIMEOUT, read))
+            runtime()?.block_on(endpoint.send(request, WATCH_TIMEOUT, read))
         });
         end.map_or_else(StreamEnd::Lost, StreamEnd::Final)
+    }
+
+    /// Returns this endpoint for a watch. Without a given token, it probes for the instance's own.
+    fn with_token(&self) -> Result<Self, Failure> {
+        if self.token.is_some() {
+            return Ok(self.clone());
+        }
+        let probed = runtime()?.block_on(async { timeout(WATCH_TIMEOUT, self.probe()).await });
+        probed.map_err(|_| self.timed_out())?
     }
 
     /// Performs the TLS handshake, if the address asks for one.
@@ -364,16 +392,17 @@ impl AdminEndpoint {
         response_timeout: Duration,
         read: impl AsyncFnOnce(Response<Body>) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        let stream = self.open(&mut request, response_timeout).await?;
+        let (stream, _) = self.open(&mut request, response_timeout).await?;
         self.exchange(stream, request, response_timeout, read).await
     }
 
-    /// Connects, and sets the request's `Host` header. No byte of the request is sent yet.
+    /// Connects, and sets the headers that depend on the peer. No byte of the request is sent yet.
+    /// Also returns whether the peer is on loopback, without TLS.
     async fn open(
         &self,
         request: &mut Request<Body>,
         response_timeout: Duration,
-    ) -> Result<Box<dyn Stream>, Failure> {
+    ) -> Result<(Box<dyn Stream>, bool), Failure> {
         let unreachable = |error: io::Error| {
             Failure::unavailable(format!(
                 "cannot connect to {}: {error}; start the instance, or set --http-addr (by \
@@ -390,11 +419,32 @@ impl AdminEndpoint {
             let peer = stream.peer_addr().map_err(unreachable)?;
             PlaintextSecret::ADMIN_TOKEN.check(peer.ip()).map_err(Failure::usage)?;
         }
-        let host = host(&self.address, stream.peer_addr().ok().filter(|_| self.tls.is_none()));
+        let peer = stream.peer_addr().ok().filter(|_| self.tls.is_none());
+        let host = host(&self.address, peer);
         let wrong = |_| Failure::usage(format!("{host:?} is not a valid host name"));
         let host = host.parse().map_err(wrong)?;
         request.headers_mut().insert(header::HOST, host);
-        timeout(response_timeout, self.secure(stream)).await.map_err(timed_out)?
+        let local = peer.filter(|peer| peer.ip().to_canonical().is_loopback());
+        if let Some(peer) = local {
+            self.add_local_headers(request.headers_mut(), peer)?;
+        }
+        let stream = timeout(response_timeout, self.secure(stream)).await.map_err(timed_out)??;
+        Ok((stream, local.is_some()))
+    }
+
+    /// Adds the headers that are only for an instance on this machine.
+    fn add_local_headers(&self, headers: &mut HeaderMap, peer: SocketAddr) -> Result<(), Failure> {
+        if let Some(addressee) = &self.addressee {
+            headers
+                .insert(Addressee::HEADER, addressee.to_header().parse().map_err(Failure::usage)?);
+        }
+        if let Some(Ok(token)) = &self.local_token
+            && let Some(token) = token.for_peer(peer)
+        {
+            let bearer = format!("Bearer {token}").parse().map_err(Failure::usage)?;
+            headers.insert(header::AUTHORIZATION, bearer);
+        }
+        Ok(())
     }
 
     async fn exchange<T>(
@@ -428,7 +478,12 @@ impl AdminEndpoint {
         let body = self.body(response).await.map_err(CallFailure::InDoubt)?;
         let json = serde_json::from_slice::<Json>(&body).ok();
         if let Some(error) = json.as_ref().and_then(|json| json["error"].as_str()) {
-            let why = Failure::unavailable(error);
+            let why = match &self.local_token {
+                Some(Err(cause)) if status == StatusCode::FORBIDDEN => {
+                    Failure::unavailable(format!("{cause}\n{error}"))
+                }
+                Some(_) | None => Failure::unavailable(error),
+            };
             return Err(match status.as_u16() {
                 400..=499 | 501 | 507 => CallFailure::Refused(why),
                 503 => CallFailure::Unserved(why),

@@ -24,7 +24,7 @@ pub(super) fn confirm(text: &str) -> Result<(), Failure> {
 }
 
 /// A failed command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Failure {
     /// One line per error. Empty if it has been printed already.
     message: String,

@@ -134,15 +134,17 @@ With several addresses, separated by commas or behind one name, the command uses
 first instance that responds. It sends a change to a second instance only if the first
 certainly did nothing. `health` and `cluster drain` take the address of one instance.
 Write `https://HOST:PORT` for a proxy with TLS; SSL_CERT_FILE can name its CA.
-Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file.
+Falls back to EMNETCHAIN_HTTP_ADDR, then to http_addr in the configuration file. If
+that file describes an instance, no other instance on this machine accepts the command.
 [default: 127.0.0.1:9180]";
 
 pub(super) const ADMIN_TOKEN_FILE: &str = "\
 File with the admin token. It is sent to a public address only with https://, or if the
 address ends in `?insecure`.
-If the instance has a token, it is needed for changes, for backups and for most requests
-from other machines. The `room` commands for members, state, closing, bans and the watch
-also accept a token from `EMNetChain token --manage`.
+Changes, backups, room states and most requests from other machines need it. An instance
+without admin_token_file keeps its token in its data directory, as admin.token. On that
+machine, the instance's user and root need no flag. The `room` commands for members,
+state, closing, bans and the watch also accept a token from `EMNetChain token --manage`.
 Falls back to EMNETCHAIN_ADMIN_TOKEN_FILE, then to the configuration file.";
 
 pub(super) const CERTS_CLUSTER_ID: &str = "\

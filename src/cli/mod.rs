@@ -20,6 +20,7 @@ mod join_policy;
 mod joining;
 mod manual;
 mod migrate;
+mod named_instance;
 mod node;
 mod parse;
 mod prompt;

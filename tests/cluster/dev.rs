@@ -168,6 +168,8 @@ fn dev_avoids_ports_in_use_and_reuses_its_raft_ports_next_time() {
     dev.expect("TCP port 8080 is in use, so instance 1 takes port 8180 for RECONNECT.\n");
     dev.expect("CONNECT to port 8081, 8183 or 8085,\nand RECONNECT to port 8180, 8082 or 8084.");
     laptop.run(&["room", "create", "kept"]).expect_exit(0);
+    laptop.run(&["backup", "it.backup", "--http-addr=127.0.0.1:9182"]).expect_exit(0);
+    dev.expect("Access tokens are optional here (--access-tokens optional).");
     let [ada, bob] = [("ada", "emnet://127.0.0.1"), ("bob", "ws://127.0.0.1:8183")]
         .map(|(name, url)| laptop.run(&["node", url, "--stdin", "--name", name]));
     bob.expect("* ada ");

@@ -72,7 +72,8 @@ async fn play(number: u32, pool: String, instances: Vec<SocketAddr>, rooms: Room
 
 fn assert_fewest_rooms(seats: u32) {
     let dir = TempDir::new().unwrap();
-    let mut cluster = Cluster::start(&["--access-keys-file", &keys_file(dir.path())]);
+    let mut cluster =
+        Cluster::start(&["--access-keys-file", &keys_file(dir.path()), "--metrics-chain-names=on"]);
     let (leader, rooms) = (cluster.leader(), Rooms::default());
     let instances = Vec::from_iter(cluster.ids().map(|id| cluster.at(id).chain()));
     let runtime = tokio::runtime::Runtime::new().unwrap();

@@ -139,7 +139,9 @@ fn a_backup_from_a_lagging_follower_is_up_to_date() {
     // Send the request while the follower is frozen, so that it arrives before the catch-up.
     let mut asking = TcpStream::connect(http(cluster.at(follower))).unwrap();
     asking.set_read_timeout(Some(PATIENCE)).unwrap();
-    asking.write_all(b"GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    let token = cluster.at(follower).admin_header();
+    let request = format!("GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n{token}\r\n");
+    asking.write_all(request.as_bytes()).unwrap();
     cluster.at(follower).signal("CONT");
     let mut answer = Vec::new();
     asking.read_to_end(&mut answer).unwrap();
@@ -166,15 +168,18 @@ enum Way {
     Flipped(usize),
 }
 
-/// Starts a proxy for one connection, which injects `way` into the response. Returns its address.
+/// Starts a proxy for one download, which injects `way` into the response. Returns its address.
 fn spoil(to: SocketAddr, way: Way) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
+        let mut request = [0; 4096];
+        let (mut probe, _) = listener.accept().unwrap();
+        assert!(probe.read(&mut request).unwrap() > 0);
+        probe.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n").unwrap();
         let (mut near, _) = listener.accept().unwrap();
         let mut far = TcpStream::connect(to).unwrap();
         far.set_read_timeout(Some(PATIENCE)).unwrap();
-        let mut request = [0; 4096];
         let count = near.read(&mut request).unwrap();
         far.write_all(&request[..count]).unwrap();
         let mut answer = Vec::new();
@@ -210,17 +215,19 @@ fn a_truncated_or_corrupt_backup_download_leaves_no_file() {
     let file = files.join("it.backup");
     let service = Service::start(&data, &UNHURRIED);
     let _tip = chain(&service, &[Member(0), Member(1), Member(2)]);
+    // The command finds the token by itself only for the instance's own address.
+    let token = format!("--admin-token-file={}", data.join("admin.token").display());
     for at in [0, 1, 100] {
-        let output = backup(spoil(http(&service), Way::Cut(at)), &file, &[]).finish();
+        let output = backup(spoil(http(&service), Way::Cut(at)), &file, &[&token]).finish();
         let taken = format!("failed after {at} of ");
         refused(&output, 69, &[&taken, "no backup was made"]);
-        let output = backup(spoil(http(&service), Way::Flipped(at)), &file, &[]).finish();
+        let output = backup(spoil(http(&service), Way::Flipped(at)), &file, &[&token]).finish();
         refused(&output, 78, &["it.backup", "was discarded; repeat", "no backup was made"]);
     }
     assert_eq!(names(&files), Vec::<PathBuf>::new());
     // An interrupted backup command deletes its temporary file.
     let way = Way::Hung(50);
-    let mut waiting: Child = backup(spoil(http(&service), way), &file, &[])
+    let mut waiting: Child = backup(spoil(http(&service), way), &file, &[&token])
         .stderr(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

@@ -46,7 +46,8 @@ fn post(service: &Service, path: &str, header: &str, body: &str) -> String {
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let request = format!(
         "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-         content-type: application/json\r\n{header}\r\n\r\n{body}"
+         content-type: application/json\r\n{}{header}\r\n\r\n{body}",
+        service.admin_header()
     );
     stream.write_all(request.as_bytes()).unwrap();
     let mut response = String::new();
@@ -97,7 +98,7 @@ fn an_http_error_does_not_quote_a_long_input_whole() {
         (&query, Value::Null, "expected"),
     ] {
         let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
-        connection.send(request, "", &body).unwrap();
+        connection.send(request, &service.admin_token(), &body).unwrap();
         let (status, response) = connection.receive().unwrap();
         let error = response["error"].as_str().unwrap();
         assert!(error.len() <= 2000, "{request:.40}: {} bytes", error.len());

@@ -26,7 +26,7 @@ struct SharedRoom {
 impl SharedRoom {
     async fn new() -> Self {
         let dir = TempDir::new().unwrap();
-        let service = Service::start(dir.path(), &[]);
+        let service = Service::start(dir.path(), &["--metrics-chain-names=on"]);
         let mut host = join(&service, "host").await;
         let first = chain(&service, &[Member(0)]);
         let mut guest = join(&service, "guest").await;

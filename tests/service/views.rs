@@ -308,18 +308,18 @@ fn the_id_of_a_request_leads_to_its_lines_in_the_log() {
 }
 
 #[test]
-fn metrics_omit_chain_names_while_metrics_chain_names_is_off() {
+fn metrics_name_no_room_unless_the_operator_asks_for_names() {
     let dir = TempDir::new().unwrap();
     let file = dir.path().join("emnetchain.toml");
-    std::fs::write(&file, "metrics_chain_names = \"off\"\n").unwrap();
+    std::fs::write(&file, "").unwrap();
     let service = Service::start(&dir.path().join("data"), &["--config", file.to_str().unwrap()]);
     let _client = Client::say(service.chain(), Member(0).connect());
     wait_for_clients(&service, 1);
     assert_eq!(service.metric("emnetchain_chain_clients{chain=\"_other\"}"), 1.0);
     assert!(!service.get("/metrics").1.contains("chain=\"default\""));
 
-    std::fs::write(&file, "").unwrap();
+    std::fs::write(&file, "metrics_chain_names = \"on\"\n").unwrap();
     service.signal("HUP");
     let is_named = || service.get("/metrics").1.contains("chain_clients{chain=\"default\"} 1");
-    eventually("the default names chains", || is_named().then_some(()));
+    eventually("it names chains", || is_named().then_some(()));
 }

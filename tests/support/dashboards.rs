@@ -322,12 +322,13 @@ fn point(sample: &Value) -> (f64, f64) {
     (sample[0].as_f64().unwrap(), sample[1].as_str().unwrap().parse().unwrap())
 }
 
-/// Returns the alert rules with every `for:` shortened to 2 s.
+/// Returns the alert rules with every `for:`, and the minimum age of a gap, shortened to 2 s.
 fn quick(rules: &str) -> String {
     let shorten = |line: &str| match line.trim_start().starts_with("for: ") {
         true => format!("{}for: 2s\n", &line[..line.len() - line.trim_start().len()]),
         false => format!("{line}\n"),
     };
+    let rules = rules.replace("longest_broken_seconds < 60", "longest_broken_seconds < 2");
     rules.lines().map(shorten).collect()
 }
 

@@ -310,10 +310,34 @@ impl Service {
         }
     }
 
-    /// Sends a GET to its HTTP server, and returns the status code and the body.
+    /// Returns the file of its own admin token, if a mount namespace hides that from the commands.
+    fn hidden_token_file(&self) -> Option<PathBuf> {
+        let file = self.data_dir.join("admin.token");
+        let inside = PathBuf::from(format!("/proc/{}/root{}", self.pid(), file.display()));
+        (!file.exists() && inside.exists()).then_some(inside)
+    }
+
+    /// Returns the admin token that it has made; empty for a release that makes none.
+    pub fn admin_token(&self) -> String {
+        let file = self.hidden_token_file().unwrap_or_else(|| self.data_dir.join("admin.token"));
+        std::fs::read_to_string(file).unwrap_or_default().trim().to_owned()
+    }
+
+    /// Returns the header line with [`Self::admin_token`], if there is such a token.
+    pub fn admin_header(&self) -> String {
+        let token = self.admin_token();
+        if token.is_empty() { token } else { format!("authorization: Bearer {token}\r\n") }
+    }
+
+    /// Sends a GET to its HTTP server, and returns the status code and the body. Only a request for
+    /// a room carries the admin token.
     pub fn get(&self, path: &str) -> (u16, String) {
         let mut client = Client::connect(self.address("HTTP"));
-        client.send(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"));
+        let token =
+            if path.starts_with("/api/v1/room") { self.admin_header() } else { String::new() };
+        client.send(format!(
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\n{token}connection: close\r\n\r\n"
+        ));
         let answer = client.rest();
         let (head, body) = answer.split_once("\r\n\r\n").expect("an HTTP answer");
         let code = head.split(' ').nth(1).expect("a status line").parse().expect("a code");

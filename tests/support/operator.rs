@@ -16,6 +16,7 @@ pub fn operate(service: &Service, words: &[&str]) -> (i32, String) {
 pub fn run(service: &Service, words: &[&str]) -> (i32, String) {
     let mut command = Command::new(crate::program());
     command.args(words).env_clear();
+    command.envs(service.hidden_token_file().map(|file| ("EMNETCHAIN_ADMIN_TOKEN_FILE", file)));
     command.arg("--http-addr").arg(service.address("HTTP").to_string());
     let output = command.finish();
     let said = [output.stdout, output.stderr].concat();

@@ -197,7 +197,8 @@ fn instructions(
     let (first, kill) = (instances[0].chain, signals::KILL_COMMAND);
     let tokens = match keys.map(Path::display) {
         Some(keys) => format!(
-            "Access tokens are optional. To issue one, run this in the same directory:
+            "Access tokens are optional here (--access-tokens optional).
+To issue one, run this in the same directory:
   EMNetChain token chat ada --access-keys-file {keys}"
         ),
         None => format!("Access tokens are off, because others can read the key in {DIRECTORY}."),

@@ -101,7 +101,7 @@ impl InstanceProcess {
         command.args(["serve", "--exit-when-stdin-closes"]).args(&self.flags);
         command.arg("--data-dir").arg(&self.data_dir);
         if let Some(file) = &self.access_keys {
-            command.arg("--access-keys-file").arg(file);
+            command.arg("--access-keys-file").arg(file).arg("--access-tokens=optional");
         }
         // These variables are meant for a normal instance. On Windows their case does not matter.
         for (name, _) in env::vars_os() {

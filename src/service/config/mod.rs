@@ -55,7 +55,7 @@ use crate::{
 use Preset::{Default, Required};
 use raw::RawConfig;
 use relay::BitRate;
-use rooms::TokenRule;
+use rooms::{AudienceRule, TokenRule};
 use value::{AutoRetention, OnOff, days, hours, seconds, within};
 
 /// The value of a key that is not set.
@@ -237,9 +237,10 @@ settings! {{
         /// readyz, metrics and views (the status page, /status and /api), or `none`.
         http_open: Open = Default("livez,readyz,metrics");
         /// File with the admin token, readable only by its owner. A request needs the token to
-        /// change the cluster or download a backup. A request from another machine or through a
-        /// proxy also needs it for every endpoint that http_open does not list. With `none`, all
-        /// these requests are accepted only directly from this machine.
+        /// change anything, download a backup or read a room. A request from another machine or
+        /// through a proxy also needs it for every endpoint that http_open does not list. With
+        /// `none`, the instance makes a new token at each start, as admin.token in data_dir. The
+        /// commands find it there if they run on this machine, as the instance's user or as root.
         @live admin_token_file: Option<PathBuf> = Default("none");
     }
     "Data" {
@@ -413,10 +414,10 @@ settings! {{
         /// instances the same value.
         @live member_list: OnOff = Default("on");
         /// Whether /metrics labels the 50 largest rooms with their names. With `off`, all
-        /// rooms are summed as `_other`. Turn it off if the names must stay secret (a name is
-        /// enough to join an open room), or if they change often (each new name creates new
-        /// series in Prometheus).
-        @live metrics_chain_names: OnOff = Default("on");
+        /// rooms are summed as `_other`. Turn it on only if everyone who can read /metrics may
+        /// know the names (a name is enough to join an open room), and if they seldom change
+        /// (each new name creates new series in Prometheus).
+        @live metrics_chain_names: OnOff = Default("off");
     }
     "Rooms" {
         /// File with the keys that verify access tokens. It holds at most 8 keys: HS256 secrets
@@ -427,14 +428,16 @@ settings! {{
         /// Whether a node needs an access token to join. With `required`, every room, including
         /// the unnamed room, refuses a new node that has neither an access token nor the
         /// room's shared token (see `room create`). Legacy clients are then always refused.
-        @live access_tokens: TokenRule = Default("optional");
+        /// With `optional`, only a token that a node presents is checked. `auto` is `required` if
+        /// access_keys_file is set.
+        @live access_tokens: TokenRule = Default("auto");
         /// The audience that this service expects in the `aud` claim of access tokens. A token
         /// that has this claim is refused unless it names the audience. With `none`, every token
         /// that has the claim is refused.
         @live access_audience: TokenAudience = Default("none");
-        /// Whether an access token without the claim `aud` is refused. Switch it on once your
-        /// back end names access_audience in every token.
-        @live access_audience_required: OnOff = Default("off");
+        /// Whether an access token without the claim `aud` is refused. `auto` is `on` if
+        /// access_audience is set. Use `off` until your back end names the audience in every token.
+        @live access_audience_required: AudienceRule = Default("auto");
         /// Whether a room may have a room state: a document of up to 16 KiB that its members
         /// can read. `off` refuses reads and writes, but deletes no stored state;
         /// removing members, closing rooms and member data keep working. Give all instances the

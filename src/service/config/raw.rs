@@ -8,6 +8,7 @@ use std::{
     io::{self, Read},
     net::{IpAddr, SocketAddr},
     path::Path,
+    sync::OnceLock,
 };
 
 use toml::de::{DeTable, DeValue};
@@ -267,9 +268,18 @@ pub fn key(name: &str) -> &'static Key {
 
 /// Reads the file, or standard input for `-`, up to the limit.
 fn read_config(path: &Path) -> io::Result<String> {
-    let from: &mut dyn Read =
-        if path == Path::new("-") { &mut io::stdin().lock() } else { &mut fs::File::open(path)? };
-    io::read_to_string(read_at_most(from, FILE_MIB_MAX)?.as_slice())
+    /// A second read of the input would find it empty, and so reset every key to its default.
+    static STDIN: OnceLock<String> = OnceLock::new();
+    let read =
+        |from: &mut dyn Read| io::read_to_string(read_at_most(from, FILE_MIB_MAX)?.as_slice());
+    if path != Path::new("-") {
+        return read(&mut fs::File::open(path)?);
+    }
+    if let Some(text) = STDIN.get() {
+        return Ok(text.clone());
+    }
+    let text = read(&mut io::stdin().lock())?;
+    Ok(STDIN.get_or_init(|| text).clone())
 }
 
 /// Returns a TOML value as it would be written in a flag.

@@ -19,14 +19,29 @@ impl Setting for TokenAudience {
 /// The value of `access_tokens`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TokenRule {
+    Auto,
     Optional,
     Required,
 }
 
 impl Setting for TokenRule {
-    const PLACEHOLDER: &'static str = "optional|required";
+    const PLACEHOLDER: &'static str = "auto|optional|required";
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        choose(text, &[("optional", Self::Optional), ("required", Self::Required)])
+        let choices =
+            [("auto", Self::Auto), ("optional", Self::Optional), ("required", Self::Required)];
+        choose(text, &choices)
+    }
+}
+
+/// The value of `access_audience_required`; `None` for `auto`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct AudienceRule(pub(super) Option<bool>);
+
+impl Setting for AudienceRule {
+    const PLACEHOLDER: &'static str = "auto|on|off";
+
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        choose(text, &[("auto", None), ("on", Some(true)), ("off", Some(false))]).map(Self)
     }
 }

@@ -73,13 +73,20 @@ impl Settings {
     /// Returns the options for rooms, with the keys from their file.
     pub(crate) fn load_rooms(&self) -> Result<RoomOptions, KeyFileError> {
         let keys = self.access_keys_file.as_deref().map(AccessKeys::read).transpose()?;
+        let audience = self.access_audience.0.clone();
         Ok(RoomOptions {
             keys: keys.unwrap_or_default(),
-            audience: self.access_audience.0.clone(),
-            requires_audience: self.access_audience_required.0,
-            requires_token: self.access_tokens == TokenRule::Required,
+            requires_audience: self.access_audience_required.0.unwrap_or(audience.is_some()),
+            audience,
+            requires_token: self.access_tokens == TokenRule::Required
+                || self.requires_token_by_default(),
             is_state_off: !self.room_state.0,
         })
+    }
+
+    /// Returns whether nodes need a token only because there are keys to check it.
+    pub(crate) fn requires_token_by_default(&self) -> bool {
+        self.access_tokens == TokenRule::Auto && self.access_keys_file.is_some()
     }
 
     pub(crate) fn web(&self) -> WebOptions {

@@ -43,9 +43,14 @@ impl Sources {
         }
     }
 
-    /// Sets the configuration file; `-` is standard input, which can be read once only.
+    /// Sets the configuration file; `-` is standard input.
     pub fn give_file(&mut self, path: PathBuf) {
         self.file = Some(path);
+    }
+
+    /// Returns the path of the configuration file, unless there is none or it is a pipe.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|path| *path != Path::new("-") && path.is_file())
     }
 
     /// Parses and validates the configuration.
@@ -87,8 +92,8 @@ impl Sources {
     /// # Errors
     /// If its value or the file is invalid.
     pub fn read_key<T: Setting>(&self, name: &str) -> Result<T, ConfigErrors> {
-        let is_given = self.flags.contains_key(name) || self.environment.contains_key(name);
-        let mut raw = if is_given { self.collect_from(None) } else { self.collect() };
+        let mut raw =
+            if self.overrides(key(name)) { self.collect_from(None) } else { self.collect() };
         // Invalid values of other keys do not matter here.
         raw.errors.retain(|error| {
             let ConfigError::BadValue { place, .. } = error else { return true };
@@ -121,6 +126,11 @@ impl Sources {
         self.flags.contains_key(key.name)
     }
 
+    /// Returns whether a flag or the environment sets the key, so that the file does not matter.
+    pub fn overrides(&self, key: &Key) -> bool {
+        self.is_flag(key) || self.environment.contains_key(key.name)
+    }
+
     /// Returns whether any source sets the key.
     pub fn gives(&self, key: &Key) -> bool {
         self.collect().text(key).is_some()
@@ -147,7 +157,7 @@ impl Sources {
 }
 
 /// As [`Sources::check`], and returns a warning if the settings are unwise together. It reads the
-/// sources only once, because the file may be standard input.
+/// sources only once, because the file may be a pipe.
 ///
 /// # Errors
 /// Every error in the configuration.

@@ -52,7 +52,7 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
 fn keywords(key: &Key) -> (Option<&'static str>, Option<&'static str>) {
     match (key.name, key.placeholder) {
         (_, "true|false") => (Some("true"), Some("false")),
-        ("relay", _) | (_, "on|off") => (Some("on"), Some("off")),
+        ("relay", _) | (_, "on|off" | "auto|on|off") => (Some("on"), Some("off")),
         ("udp_addr" | "http_addr", _) => (Some("auto"), Some("off")),
         ("client_servers" | "client_reflectors", _) => (Some("auto"), Some("none")),
         ("relay_addresses", _) => (Some("auto"), None),
@@ -143,6 +143,7 @@ mod tests {
         let switches = Config::KEYS.iter().filter(|key| {
             matches!(key.preset, Preset::Default("on" | "off" | "true" | "false"))
                 && key.placeholder != "ADDR"
+                || key.placeholder == "auto|on|off"
         });
         let switches: Vec<_> = switches.collect();
         assert!(switches.len() >= 4);

@@ -2,6 +2,8 @@
 //! that need a restart are only reported. If anything is invalid, the error is logged and the
 //! previous values stay in force.
 
+use std::path::Path;
+
 use tokio::sync::watch;
 
 use super::{exit::with_remedy, listeners::server_options, security::export_dates};
@@ -22,7 +24,8 @@ use crate::{
 pub(super) struct InForce {
     pub(super) settings: Settings,
     pub(super) options: ServerOptions,
-    pub(super) token: AdminToken,
+    /// The token from `admin_token_file`.
+    pub(super) token: Option<AdminToken>,
     pub(super) relay: RelayOptions,
     pub(super) rooms: RoomOptions,
 }
@@ -84,7 +87,7 @@ impl Reload {
     /// Returns a subscription to a part of the settings, which each reload updates.
     pub(super) fn watch<T: Send + Sync + 'static>(
         &mut self,
-        part: fn(&InForce) -> T,
+        part: impl Fn(&InForce) -> T + Send + Sync + 'static,
     ) -> watch::Receiver<T> {
         let (sender, receiver) = watch::channel(part(&self.in_force));
         self.publishers.push(Box::new(move |in_force| sender.send(part(in_force)).is_ok()));
@@ -94,6 +97,11 @@ impl Reload {
     /// Returns the configuration in force.
     pub(super) fn config(&self) -> &Config {
         &self.in_force.settings.config
+    }
+
+    /// Returns the path of the configuration file, if there is one.
+    pub(super) fn config_file(&self) -> Option<&Path> {
+        self.sources.file()
     }
 
     /// Returns the handle for logs and standard output.
@@ -192,6 +200,13 @@ fn load_relay_and_rooms(settings: &Settings) -> Result<(RelayOptions, RoomOption
     let rooms = settings.load_rooms()?;
     if let Some(flaw) = rooms.keys.flaw() {
         log::warn!("--access-keys-file, {flaw}");
+    }
+    // A plain JSON client gets no error message, so only the log can explain its refusal.
+    if settings.requires_token_by_default() {
+        log::info!(
+            "--access-keys-file is set, so nodes need a token and plain JSON clients are refused; \
+             --access-tokens optional admits both"
+        );
     }
     Ok((relay, rooms))
 }

@@ -1,6 +1,6 @@
 //! Starts an instance: binds the listeners, opens the stores, starts Raft and spawns the tasks.
 
-use std::sync::Arc;
+use std::{net::SocketAddr, sync::Arc};
 
 use tokio::{
     net::TcpListener,
@@ -30,7 +30,14 @@ use crate::{
         tcp::{NodeName, RpcServer, Security, SourceAddresses, TcpTransport},
     },
     config::Config,
-    ops::{Running, counters, http::HttpSources, readiness::ReadinessMonitor},
+    ops::{
+        Running, counters,
+        http::{
+            Addressee, HttpSources,
+            access::{AdminToken, LocalToken},
+        },
+        readiness::ReadinessMonitor,
+    },
     platform::console::Exit,
     registry::ApplyOutcome,
     server::{MemberLists, Outbox, Phase},
@@ -42,7 +49,7 @@ use crate::{
 const APPLIED_QUEUE_MAX: usize = 1024;
 
 impl Instance {
-    #[allow(clippy::too_many_lines, reason = "wiring in start order, without branches")]
+    #[allow(clippy::too_many_lines, reason = "wiring in start order")]
     pub(super) async fn start(config: &Config, live: &mut Reload) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         counters::set_build_info(&metrics);
@@ -116,13 +123,18 @@ impl Instance {
         background.spawn(tasks::shed_clients(watching.serving(), Arc::clone(&outbox)));
         let readiness = watching.begin(&metrics, &mut background);
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
-        let chain_names = live.watch(|it| it.settings.metrics_chain_names.0);
-        let running =
-            Arc::new(Running::new(&cluster, &image, &metrics, &phase, &commands, chain_names));
-        let sources =
-            HttpSources::new(running, &metrics, &readiness, live.watch(|it| it.token.clone()));
-        let sources = sources.with_rooms(cluster.view().clone(), rooms);
-        tasks::serve_http(&mut background, http, sources.with_peer_faults(&cluster));
+        if let Some(http) = http {
+            let token = admin_token(config, http.address(), live).await?;
+            let names = live.watch(|it| it.settings.metrics_chain_names.0);
+            let running = Running::new(&cluster, &image, &metrics, &phase, &commands, names);
+            let addressee =
+                Addressee::new(live.config_file().into_iter().chain([&*config.data_dir]));
+            let sources = HttpSources::new(Arc::new(running), &metrics, &readiness, token)
+                .with_rooms(cluster.view().clone(), rooms)
+                .with_peer_faults(&cluster)
+                .with_addressee(addressee);
+            tasks::serve_http(&mut background, http, sources);
+        }
         background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
         let policy = live.watch(|it| it.settings.config.policy());
@@ -179,6 +191,23 @@ async fn open_stores(
             Err(Exit::Internal)
         }
     }
+}
+
+/// Returns the admin token in force. The local token is made even if `admin_token_file` is set,
+/// because a reload may unset that key, and because commands read the HTTP address from it.
+async fn admin_token(
+    config: &Config,
+    address: SocketAddr,
+    live: &mut Reload,
+) -> Result<watch::Receiver<AdminToken>, Exit> {
+    let dir = config.data_dir.clone();
+    let made = tokio::task::spawn_blocking(move || AdminToken::create_local(&dir, address)).await;
+    let local = made.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| {
+        let path = LocalToken::path_in(&config.data_dir);
+        log::error!("cannot write {}: {}", path.display(), exit::with_remedy(&error));
+        Exit::Disk
+    })?;
+    Ok(live.watch(move |it| it.token.as_ref().unwrap_or(&local).clone()))
 }
 
 /// Returns the transport to other instances.

@@ -62,16 +62,10 @@ async fn report_disk_timeout(
     reporter.report(fault::DiskFault::hung(dir, pending)).to_string()
 }
 
-/// Spawns the operator HTTP server, if one is configured.
-pub(super) fn serve_http(
-    background: &mut JoinSet<String>,
-    http: Option<HttpServer>,
-    sources: HttpSources,
-) {
-    if let Some(http) = http {
-        background
-            .spawn(http.serve(sources).map(|()| "the HTTP server stopped unexpectedly".to_owned()));
-    }
+/// Spawns the operator HTTP server.
+pub(super) fn serve_http(background: &mut JoinSet<String>, http: HttpServer, sources: HttpSources) {
+    background
+        .spawn(http.serve(sources).map(|()| "the HTTP server stopped unexpectedly".to_owned()));
 }
 
 /// Sends connected clients to another instance while this instance cannot serve them.

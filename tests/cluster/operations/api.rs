@@ -10,7 +10,7 @@ use std::{
 use serde_json::{Value, json};
 
 use super::{
-    lag::Addresses,
+    lag::{ADMIN_TOKEN, Addresses},
     model::{Answer, Fields, Request, ShownPolicy},
 };
 use crate::support::{
@@ -76,7 +76,7 @@ pub(super) fn exchange(
     request: &str,
     body: &Value,
 ) -> Result<(u16, Value), Failure> {
-    let token = if request.contains("/room") { manage("*") } else { String::new() };
+    let token = if request.contains("/room") { manage("*") } else { ADMIN_TOKEN.to_owned() };
     connection.send(request, &token, body)?;
     match connection.receive()? {
         (503, _) => Err(Failure::NothingHappened),

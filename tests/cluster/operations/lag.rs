@@ -16,8 +16,14 @@ use tempfile::TempDir;
 
 use crate::{
     replicas::Cluster,
-    support::{Service, backend::keys_file, eventually, free_address, operator::operate},
+    support::{
+        Service, backend::keys_file, eventually, free_address, operator::operate,
+        proofs::write_token,
+    },
 };
+
+/// The admin token of all instances.
+pub(super) const ADMIN_TOKEN: &str = "the-admin-token";
 
 /// Where an instance serves. These addresses stay the same across restarts.
 #[derive(Clone, Copy)]
@@ -86,16 +92,22 @@ pub(super) struct LaggingCluster {
 }
 
 impl LaggingCluster {
-    /// Starts the instances with this configuration file, and waits until they serve.
+    /// Starts the instances with this configuration file, and waits until they serve. Access tokens
+    /// are optional unless the file says otherwise.
     pub(super) fn start(config: &str) -> Self {
         let dir = TempDir::new().unwrap();
-        let cluster = Cluster::new(&["--access-keys-file", &keys_file(dir.path())]);
+        let token = dir.path().join("admin");
+        write_token(&token, ADMIN_TOKEN);
+        let (keys, token) =
+            (keys_file(dir.path()), format!("--admin-token-file={}", token.display()));
+        let cluster = Cluster::new(&["--access-keys-file", &keys, &token]);
         let proxies = cluster.ids().map(|id| Proxy::start(cluster.raft(id))).collect();
         let addresses =
             cluster.ids().map(|_| Addresses { chain: free_address(), http: free_address() });
         let mut lagging = Self { addresses: addresses.collect(), cluster, proxies, dir };
+        let rule = if config.contains("access_tokens") { "" } else { "access_tokens = 'optional'" };
         for id in lagging.cluster.ids() {
-            std::fs::write(lagging.config_file(id), config).unwrap();
+            std::fs::write(lagging.config_file(id), format!("{rule}\n{config}")).unwrap();
             lagging.start_instance(id);
         }
         // On a busy machine, a new cluster may give up on its first upgrade and serve older rules.
@@ -103,7 +115,8 @@ impl LaggingCluster {
             let leader = lagging.cluster.leader();
             let status = lagging.cluster.status(leader);
             let is_upgraded = status["rules"] == status["newest_rules"];
-            (is_upgraded || operate(lagging.cluster.at(leader), &["upgrade"]).0 == 0).then_some(())
+            (is_upgraded || operate(lagging.cluster.at(leader), &["upgrade", &token]).0 == 0)
+                .then_some(())
         });
         lagging
     }

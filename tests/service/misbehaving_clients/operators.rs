@@ -116,8 +116,11 @@ fn stalled_bodies_and_idle_connections_yield_their_slots_to_new_requests() {
         connection.send("GET /api/v1/chains", "", &Value::Null).ok()?;
         (connection.receive().ok()?.0 == 200).then_some(connection)
     };
-    let head = "POST /api/v1/room/close HTTP/1.1\r\nhost: localhost\r\n\
-                content-type: application/json\r\ncontent-length: 2\r\n\r\n{";
+    let head = format!(
+        "POST /api/v1/room/close HTTP/1.1\r\nhost: localhost\r\n{}\
+         content-type: application/json\r\ncontent-length: 2\r\n\r\n{{",
+        service.admin_header()
+    );
     let _stalled = Vec::from_iter((0..120).map(|_| {
         let mut stream = TcpStream::connect(service.address("HTTP")).unwrap();
         stream.write_all(head.as_bytes()).unwrap();

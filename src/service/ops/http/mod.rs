@@ -11,6 +11,7 @@ pub mod admin;
 pub mod backup;
 
 mod activity;
+mod addressee;
 mod chains;
 mod client;
 mod connections;
@@ -54,6 +55,7 @@ use utoipa::{
     openapi::path::{ParameterBuilder, ParameterIn},
 };
 
+pub use self::addressee::Addressee;
 use self::{
     connections::Connections,
     route::{ApiRoute, router_of},
@@ -133,6 +135,7 @@ pub struct HttpSources {
     rooms: watch::Receiver<RoomOptions>,
     watches: watch_stream::WatchLimits,
     token: watch::Receiver<access::AdminToken>,
+    addressee: Addressee,
 }
 
 impl HttpSources {
@@ -155,7 +158,13 @@ impl HttpSources {
             rooms: watch::channel(RoomOptions::default()).1,
             watches: watch_stream::WatchLimits::new(),
             token,
+            addressee: Addressee::default(),
         }
+    }
+
+    /// Accepts the requests that name one of these paths.
+    pub(crate) fn with_addressee(self, addressee: Addressee) -> Self {
+        Self { addressee, ..self }
     }
 
     /// Serves the routes for rooms from this replica.
@@ -330,6 +339,7 @@ fn router(sources: HttpSources, open: access::Open) -> Router {
         .fallback(not_found)
         .layer(middleware::from_fn(activity::track))
         .layer(middleware::from_fn_with_state(control, access::authorise))
+        .layer(middleware::from_fn_with_state(sources.addressee.clone(), addressee::check))
         .layer(middleware::map_response(errors::to_json))
         .layer(middleware::from_fn(activity::close_when_due))
         .with_state(sources)

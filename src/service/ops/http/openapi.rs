@@ -83,9 +83,10 @@ fn components() -> Components {
         (DONE_SCHEMA.to_owned(), message("done", "The result, as text for people.")),
         (ERROR_SCHEMA.to_owned(), message("error", "The cause and remedy, as text for people.")),
     ]);
-    let bearer = HttpBuilder::new()
-        .scheme(HttpAuthScheme::Bearer)
-        .description(Some("The admin token: the content of the instance's `--admin-token-file`."));
+    let bearer = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(
+        "The admin token: the content of the instance's `--admin-token-file`, or else of \
+         `admin.token` in its data directory.",
+    ));
     let manage = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("JWT");
     let manage = manage.description(Some("An access token with the grant `manage`."));
     components.add_security_scheme(MANAGE_SCHEME, SecurityScheme::Http(manage.build()));
@@ -146,17 +147,16 @@ fn with_access(mut route: ApiRoute) -> ApiRoute {
         (AccessClass::Change, _) if is_for_back_ends(route.path) => (
             &[MANAGE_SCHEME, BEARER_SCHEME],
             "Needs a token that manages the chain, or the admin token, in the `Authorization` \
-             header. An instance without an admin token also accepts direct loopback requests.",
+             header.",
         ),
-        (AccessClass::Change, _) => (
-            &[BEARER_SCHEME],
-            "Needs the admin token in the `Authorization` header. An instance without a token \
-             accepts only direct loopback requests.",
-        ),
+        (AccessClass::Change, _) => {
+            (&[BEARER_SCHEME], "Needs the admin token in the `Authorization` header.")
+        }
     };
     let schemes = schemes.iter().map(|name| SecurityRequirement::new(*name, Vec::<String>::new()));
     // The empty requirement stands for the requests that need no token.
-    route.operation.security = Some(schemes.chain([SecurityRequirement::default()]).collect());
+    let anonymous = (class(Open::NONE) != AccessClass::Change).then(SecurityRequirement::default);
+    route.operation.security = Some(schemes.chain(anonymous).collect());
     let route = match route.path {
         "/" => route.text(403, "text/html", "Access denied; the body is the sign-in form."),
         _ => route.error(403, "Access denied."),

@@ -12,9 +12,9 @@ use super::no_store;
 const FORM_POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
 
-/// Returns a page with the notice `why`, and with the form if the instance has a token.
-pub(super) fn form(status: StatusCode, why: &str, has_token: bool) -> Response {
-    let form = if has_token { include_str!("page/sign-in.html") } else { "" };
+/// Returns a page with the notice `why` and the form.
+pub(super) fn form(status: StatusCode, why: &str) -> Response {
+    let form = include_str!("page/sign-in.html");
     let text = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>EMNetChain</title>\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\

@@ -146,6 +146,7 @@ metrics! {
     peers_max: IntGauge = "emnetchain_peers_max";
     /// Clients of a chain, including clients that are cut off. The largest chains are labelled by
     /// name, the unnamed chain is `default`, and `_other` is the sum of the remaining chains.
+    /// Unless `metrics_chain_names` is on, all chains are in `_other`.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
     /// Clients of a chain that are cut off: they are still registered, but the chain bypasses them.
     chain_cut_off: IntGaugeVec = "emnetchain_chain_cut_off" ["chain"];

@@ -11,7 +11,6 @@ pub const CLI_USER_AGENT: &str = "EMNetChain/";
 pub(super) enum Denial {
     CrossSite,
     WrongToken,
-    NoToken,
     NeedsToken,
     Remote,
     Forwarded,
@@ -36,29 +35,23 @@ impl UserAgent {
         }
     }
 
-    /// Returns how this client can send the token.
-    fn token_hint(self) -> &'static str {
-        match self {
-            Self::Cli => {
+    /// Returns how this client can send the token; `is_local` is whether the instance has made it.
+    fn token_hint(self, is_local: bool) -> &'static str {
+        match (self, is_local) {
+            (Self::Cli, false) => {
                 "pass --admin-token-file FILE (or set EMNETCHAIN_ADMIN_TOKEN_FILE, or \
                  admin_token_file in the --config file), where FILE contains the instance's token"
             }
-            Self::Other => {
+            (Self::Cli, true) => {
+                "run the command on the instance's host, as its user or as root, or pass \
+                 --admin-token-file with the current admin.token from its data directory"
+            }
+            (Self::Other, false) => {
                 "send `Authorization: Bearer TOKEN` with the token from --admin-token-file"
             }
-        }
-    }
-
-    /// Returns how this client can reach an instance that has no token.
-    fn no_token_hint(self) -> &'static str {
-        match self {
-            Self::Cli => {
-                "start the instance with --admin-token-file and pass the same token to this \
-                 command, or run it on the instance's host against 127.0.0.1 or localhost"
-            }
-            Self::Other => {
-                "start the instance with --admin-token-file and send that token as `Authorization: \
-                 Bearer TOKEN`, or connect from its own host to 127.0.0.1 or localhost"
+            (Self::Other, true) => {
+                "send `Authorization: Bearer TOKEN` with the current content of admin.token in the \
+                 instance's data directory (--admin-token-file sets a lasting token)"
             }
         }
     }
@@ -66,30 +59,23 @@ impl UserAgent {
 
 impl Denial {
     /// Returns the error message: the cause, then the remedy.
-    pub(super) fn describe(self, has_token: bool, agent: UserAgent) -> String {
+    pub(super) fn describe(self, is_local_token: bool, agent: UserAgent) -> String {
+        let hint = agent.token_hint(is_local_token);
         let how = match self {
             Self::CrossSite => {
                 return "cross-site requests are not allowed; open the status page directly, or \
                         use an HTTP client"
                     .to_owned();
             }
-            Self::NoToken => {
-                return "this instance has no admin token; start it with --admin-token-file, or \
-                        send the request from its own host without a token"
-                    .to_owned();
-            }
-            Self::WrongToken => return format!("{WRONG_TOKEN}; {}", agent.token_hint()),
-            Self::NeedsToken => return format!("{TOKEN_REQUIRED}; {}", agent.token_hint()),
+            Self::WrongToken => return format!("{WRONG_TOKEN}; {hint}"),
+            Self::NeedsToken => return format!("{TOKEN_REQUIRED}; {hint}"),
             Self::Remote => "this request comes from another host",
             Self::Forwarded => "this request came through a proxy",
             Self::OtherHost => "the `Host` header is not a loopback name",
         };
-        match (has_token, agent) {
-            (false, _) => format!("{how}; {}", agent.no_token_hint()),
-            (true, UserAgent::Cli) => format!("{how}; {}", agent.token_hint()),
-            (true, UserAgent::Other) => {
-                format!("{how}; {}, or sign in at the status page", agent.token_hint())
-            }
+        match agent {
+            UserAgent::Cli => format!("{how}; {hint}"),
+            UserAgent::Other => format!("{how}; {hint}, or sign in at the status page"),
         }
     }
 }

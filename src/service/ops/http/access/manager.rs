@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Returns whether a token that manages is good for a route.
-pub(in crate::ops::http) fn is_for_back_ends(route: &str) -> bool {
+pub fn is_for_back_ends(route: &str) -> bool {
     route == "/api/v1/watch" || route.starts_with("/api/v1/room")
 }
 

@@ -1,26 +1,31 @@
 //! Access control for the admin HTTP API: the one middleware that authorises every request.
 //!
 //! A change can break up the cluster, and a backup contains the whole registry. Both need the admin
-//! token if the instance has one. Otherwise they need a direct loopback request: from a loopback
-//! address, without proxy headers, and with a loopback `Host`. Without the second condition, a
-//! reverse proxy on the same host would make remote requests look local. Without the third, a web
-//! page could reach the API through its visitor's browser by DNS rebinding.
+//! token, even on loopback, because any account of the machine can connect there. An instance
+//! without `admin_token_file` makes a [`LocalToken`].
 //!
-//! Reads need a direct loopback request or the token, which browsers may send in a cookie. The
-//! cookie never authorises a change, which rules out CSRF. Pending repair ids are shown only with
-//! the token: an id pairs two clients, so anyone who reads it could impersonate one of them.
+//! Reads need the token or a direct loopback request: from a loopback address, without proxy
+//! headers, and with a loopback `Host`. Without the second condition, a reverse proxy on the same
+//! host would make remote requests look local. Without the third, a web page could reach the API
+//! through its visitor's browser by DNS rebinding.
+//!
+//! A browser exchanges the token for a cookie, which authorises only reads and so rules out CSRF.
+//! Pending repair ids are shown only with the token or the cookie: an id pairs two clients, so
+//! anyone who reads it could impersonate one of them.
 //!
 //! The routes for rooms are guarded like changes, even where they read, because they show the
 //! application's data. They alone also take an access token with the grant `manage`.
 
 mod denial;
+mod local_token;
 mod manager;
 mod request;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod token;
 
-use std::{net::IpAddr, path::Path, sync::Arc};
+use std::net::IpAddr;
 
 use axum::{
     Extension,
@@ -29,50 +34,22 @@ use axum::{
     middleware::Next,
     response::Response,
 };
-use subtle::ConstantTimeEq as _;
 use tokio::sync::watch;
 
-pub use self::denial::CLI_USER_AGENT;
+pub use self::{
+    denial::CLI_USER_AGENT, local_token::LocalToken, manager::is_for_back_ends, token::AdminToken,
+};
 use self::{
     denial::{Denial, UserAgent},
     request::{RequestFacts, TokenStatus, bearer, forwarded_for},
 };
 pub(super) use self::{
-    manager::{RoomManager, is_for_back_ends},
+    manager::RoomManager,
     request::{COOKIE, cookie},
     throttle::{SourceThrottle, TokenThrottle, too_many_requests},
 };
 use super::{json, sign_in};
-use crate::{
-    platform::secrets::{TokenError, read_token},
-    server::RoomOptions,
-};
-
-/// The admin token, if one is configured.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub struct AdminToken(pub Option<Arc<str>>);
-
-impl std::fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("AdminToken").field(&self.0.is_some()).finish()
-    }
-}
-
-impl AdminToken {
-    /// Reads the token from `path`, if given.
-    ///
-    /// # Errors
-    /// If the file is unreadable or invalid; the error says how to fix it.
-    pub fn read(path: Option<&Path>) -> Result<Self, TokenError> {
-        Ok(Self(path.map(read_token).transpose()?.map(Arc::from)))
-    }
-
-    /// Compares `carried` with the token in constant time.
-    pub(super) fn is(&self, carried: &str) -> bool {
-        let Some(token) = &self.0 else { return false };
-        carried.as_bytes().ct_eq(token.as_bytes()).into()
-    }
-}
+use crate::server::RoomOptions;
 
 /// The source address of a connection, as a request extension.
 #[derive(Clone, Copy, Debug)]
@@ -152,8 +129,8 @@ pub(super) struct Reader {
     pub(super) sees_ids: bool,
 }
 
-/// Authorises a request; `has_token` is whether the instance has an admin token.
-fn decide(class: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Reader, Denial> {
+/// Authorises a request.
+fn decide(class: AccessClass, facts: RequestFacts) -> Result<Reader, Denial> {
     let RequestFacts {
         is_local,
         is_forwarded,
@@ -176,11 +153,10 @@ fn decide(class: AccessClass, facts: RequestFacts, has_token: bool) -> Result<Re
     match token {
         TokenStatus::InHeader => return Ok(Reader { sees_ids }),
         TokenStatus::InCookie if class == AccessClass::View => return Ok(Reader { sees_ids }),
-        TokenStatus::Wrong if has_token => return Err(Denial::WrongToken),
-        TokenStatus::Wrong => return Err(Denial::NoToken),
+        TokenStatus::Wrong => return Err(Denial::WrongToken),
         TokenStatus::InCookie | TokenStatus::Missing | TokenStatus::Stale => {}
     }
-    if class == AccessClass::Change && has_token {
+    if class == AccessClass::Change {
         Err(Denial::NeedsToken)
     } else if !is_local {
         Err(Denial::Remote)
@@ -235,14 +211,16 @@ pub(super) async fn authorise(
     let source =
         control.throttle.of(remote.0, facts.is_forwarded, &forwarded_for(request.headers()));
     if let Some(wait) = source.check(facts.token) {
-        if class != AccessClass::Open {
+        let is_cookie = matches!(facts.token, TokenStatus::InCookie | TokenStatus::Stale);
+        facts.token = TokenStatus::Missing;
+        // A restart outdates the cookie of a page that is open. On loopback it works without one.
+        let needs_none = is_cookie && decide(class, facts).is_ok();
+        if class != AccessClass::Open && !needs_none {
             return too_many_requests(wait);
         }
-        facts.token = TokenStatus::Missing;
     }
     request.extensions_mut().insert(source);
-    let decided = decide(class, facts, token.0.is_some());
-    match decided {
+    match decide(class, facts) {
         Ok(reader) => {
             request.extensions_mut().insert(reader);
             if is_for_back_ends(&route) {
@@ -251,12 +229,16 @@ pub(super) async fn authorise(
             next.run(request).await
         }
         Err(denial) => {
-            let why = denial.describe(token.0.is_some(), UserAgent::of(request.headers()));
+            let why = denial.describe(token.is_local(), UserAgent::of(request.headers()));
             let why = refusal.map(|it| format!("{it}; or else: ")).unwrap_or_default() + &why;
             if route == "/" && request.method() != Method::POST {
-                return sign_in::form(StatusCode::FORBIDDEN, &why, token.0.is_some());
+                return sign_in::form(StatusCode::FORBIDDEN, &why);
             }
-            json::error_response(StatusCode::FORBIDDEN, why)
+            let mut response = json::error_response(StatusCode::FORBIDDEN, why);
+            if let Some(file) = token.file_header().filter(|_| facts.is_direct()) {
+                response.headers_mut().insert(local_token::FILE_HEADER, file);
+            }
+            response
         }
     }
 }

@@ -11,7 +11,7 @@ use axum::{
 use super::{AdminToken, RemoteIp};
 use crate::net::proxy_headers::is_proxy_header;
 
-/// The name of the cookie that holds the token.
+/// The name of the sign-in cookie.
 pub(in crate::ops::http) const COOKIE: &str = "emnetchain-token";
 
 /// Whether a request has the token, and where.
@@ -20,7 +20,7 @@ pub(super) enum TokenStatus {
     Missing,
     /// An invalid token in the `Authorization` header.
     Wrong,
-    /// An invalid token in the cookie. Treated as missing, since the token may have been rotated.
+    /// An invalid cookie. Treated as missing, since the token may have been rotated.
     Stale,
     InCookie,
     InHeader,
@@ -55,6 +55,11 @@ impl RequestFacts {
             is_followed_link: is(headers, "sec-fetch-mode", "navigate")
                 && is(headers, "sec-fetch-dest", "document"),
         }
+    }
+
+    /// Returns whether it is a direct loopback request.
+    pub(super) fn is_direct(self) -> bool {
+        self.is_local && !self.is_forwarded && self.is_loopback_host
     }
 }
 
@@ -150,25 +155,12 @@ fn token_status(headers: &HeaderMap, token: &AdminToken) -> TokenStatus {
     });
     // Check only one cookie, so that a request is a single attempt.
     let Some(cookie) = cookies.next_back() else { return TokenStatus::Missing };
-    let expected = token.0.as_deref().map(|token| AdminToken(Some(escaped(token).into())));
-    let is_right = expected.is_some_and(|expected| expected.is(cookie));
-    if is_right { TokenStatus::InCookie } else { TokenStatus::Stale }
+    if token.is_cookie(cookie) { TokenStatus::InCookie } else { TokenStatus::Stale }
 }
 
 /// Returns the `Set-Cookie` value for a session cookie. It has no `Path`, so it is scoped to the
 /// prefix under which a proxy serves the page.
-pub(in crate::ops::http) fn cookie(token: &str, headers: &HeaderMap) -> String {
+pub(in crate::ops::http) fn cookie(token: &AdminToken, headers: &HeaderMap) -> String {
     let secure = if is(headers, "x-forwarded-proto", "https") { "; Secure" } else { "" };
-    format!("{COOKIE}={}; HttpOnly; SameSite=Strict{secure}", escaped(token))
-}
-
-/// Percent-encodes the characters that could end a cookie value (RFC 6265 section 4.1.1).
-pub(super) fn escaped(token: &str) -> String {
-    let escape = |c: char| match c {
-        'a'..='z' | 'A'..='Z' | '0'..='9' | '-' | '_' | '.' | '~' | '+' | '/' | '=' => {
-            c.to_string()
-        }
-        c => format!("%{:02X}", u32::from(c)),
-    };
-    token.chars().map(escape).collect()
+    format!("{COOKIE}={}; HttpOnly; SameSite=Strict{secure}", token.cookie_value())
 }

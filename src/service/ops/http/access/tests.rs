@@ -2,10 +2,12 @@
 
 use axum::{body::Body, http::HeaderMap};
 
-use super::{request::escaped, *};
+use super::*;
+
+const SECRET: &str = "secret; of \"them\"";
 
 fn token() -> AdminToken {
-    AdminToken(Some("secret; of \"them\"".into()))
+    AdminToken::new(SECRET)
 }
 
 /// Returns a request as it comes in.
@@ -28,14 +30,11 @@ fn every_combination_of_request_facts_gets_the_expected_access() {
     let tokens =
         [TokenStatus::Missing, TokenStatus::Wrong, TokenStatus::InCookie, TokenStatus::InHeader];
     let mut passed = [0; 4];
-    for case in 0..4 * 4 * 64 {
+    for case in 0..4 * 4 * 32 {
         let (kind, token) = (kinds[case % 4], tokens[case / 4 % 4]);
         let bit = |n: usize| case >> (4 + n) & 1 == 1;
-        let [is_local, is_forwarded, is_loopback_host, is_cross_site, is_followed_link, has_token] =
+        let [is_local, is_forwarded, is_loopback_host, is_cross_site, is_followed_link] =
             std::array::from_fn(bit);
-        if !has_token && matches!(token, TokenStatus::InCookie | TokenStatus::InHeader) {
-            continue; // there is no token to show
-        }
         let facts = RequestFacts {
             is_local,
             is_forwarded,
@@ -52,17 +51,17 @@ fn every_combination_of_request_facts_gets_the_expected_access() {
             AccessClass::Open => true,
             AccessClass::SignIn => !is_cross_site,
             AccessClass::View => (!is_cross_site || is_followed_link) && (is_direct || shows_token),
-            AccessClass::Change if has_token => !is_cross_site && in_header,
-            AccessClass::Change => !is_cross_site && is_direct,
+            AccessClass::Change => !is_cross_site && in_header,
         };
-        let decided = decide(kind, facts, has_token);
-        assert_eq!(decided.is_ok(), expected, "{kind:?} {facts:?} {has_token}: {decided:?}");
+        let decided = decide(kind, facts);
+        assert_eq!(decided.is_ok(), expected, "{kind:?} {facts:?}: {decided:?}");
         if decided.is_ok_and(|reader| reader.sees_ids) {
-            assert!(shows_token, "{kind:?} {facts:?} {has_token}");
+            assert!(shows_token, "{kind:?} {facts:?}");
         }
         if let Err(denial) = decided {
-            for agent in [UserAgent::Cli, UserAgent::Other] {
-                let says = denial.describe(has_token, agent);
+            let agents = [UserAgent::Cli, UserAgent::Other].into_iter();
+            for (agent, is_local_token) in agents.flat_map(|it| [(it, false), (it, true)]) {
+                let says = denial.describe(is_local_token, agent);
                 let is_way_out = ["--admin-token-file", "open the status page"];
                 assert!(is_way_out.iter().any(|way| says.contains(way)), "{says}");
                 let is_of_http = ["Authorization", "Bearer", "sign in"];
@@ -75,8 +74,8 @@ fn every_combination_of_request_facts_gets_the_expected_access() {
         }
         passed[case % 4] += usize::from(expected);
     }
-    // Of 192 cases each: 32 by each of four tokens, and 32 by the two that there are without one.
-    assert_eq!(passed, [192, 3 + 3 + 24 + 24, 96, 2 + 16]);
+    // Of 128 cases each: 32 for each of the four tokens.
+    assert_eq!(passed, [128, 3 + 24 + 24, 64, 16]);
 }
 
 #[test]
@@ -218,7 +217,7 @@ fn cross_site_requests_are_recognised_by_browser_headers() {
 #[test]
 fn the_token_comes_in_a_header_or_a_cookie() {
     let all = token();
-    let secret = all.0.as_deref().unwrap();
+    let secret = SECRET;
     let shown = |name: &str, value: &str| facts(&[(name, value)]).token;
     assert_eq!(shown("authorization", &format!("Bearer {secret}")), TokenStatus::InHeader);
     for wrong in [&secret[1..], &secret[..3], "", &format!("{secret}s")] {
@@ -229,16 +228,14 @@ fn the_token_comes_in_a_header_or_a_cookie() {
         );
     }
     assert_eq!(shown("authorization", secret), TokenStatus::Missing, "it is of another scheme");
-    let given = cookie(secret, &HeaderMap::new());
+    let given = cookie(&all, &HeaderMap::new());
     let (given, attributes) = given.split_once("; ").unwrap();
     assert_eq!(attributes, "HttpOnly; SameSite=Strict");
     assert_eq!(shown("cookie", &format!("a=b; {given}; c=d")), TokenStatus::InCookie);
     assert_eq!(shown("cookie", &given[..given.len() - 1]), TokenStatus::Stale);
-    assert_eq!(shown("cookie", &format!("other={}", escaped(secret))), TokenStatus::Missing);
-    let none = RequestFacts::of(&asked("::1", &[("authorization", "Bearer ")]), &AdminToken(None));
-    assert_eq!(none.token, TokenStatus::Wrong, "nothing is no token");
+    assert_eq!(shown("cookie", &format!("other={}", all.cookie_value())), TokenStatus::Missing);
     let secure =
         HeaderMap::from_iter([("x-forwarded-proto".parse().unwrap(), "https".parse().unwrap())]);
-    assert!(cookie("x", &secure).ends_with("; Secure"));
+    assert!(cookie(&all, &secure).ends_with("; Secure"));
     assert!(!format!("{all:?}").contains("secret"));
 }

@@ -44,7 +44,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         ApiRoute::get("/sign-in", "getSignInForm", form).summary("Get the sign-in form").text(
             200,
             HTML,
-            "The form, or a notice if the instance has no admin token.",
+            "The form.",
         ),
         ApiRoute::new(Method::POST, "/sign-in", "signIn", sign_in)
             .summary("Exchange the admin token for a cookie")
@@ -64,14 +64,8 @@ struct SignInForm {
 }
 
 /// Shows the form on request, for a user who already has access but wants to see repair ids.
-async fn form(State(sources): State<HttpSources>) -> Response {
-    let has_token = sources.token.borrow().0.is_some();
-    let why = if has_token {
-        "sign in with the admin token to see repair ids"
-    } else {
-        "this instance has no admin token; start it with --admin-token-file"
-    };
-    sign_in::form(StatusCode::OK, why, has_token)
+async fn form() -> Response {
+    sign_in::form(StatusCode::OK, "sign in with the admin token to see repair ids")
 }
 
 /// Exchanges the token in the form for a cookie.
@@ -83,22 +77,17 @@ async fn sign_in(
 ) -> Response {
     let token = sources.token.borrow().clone();
     let form: Option<SignInForm> = serde_urlencoded::from_bytes(&body).ok();
-    let valid = form.filter(|form| token.is(form.token.trim()));
-    if let Some(wait) = throttle.check_form(valid.is_some()) {
+    let is_valid = form.is_some_and(|form| token.is(form.token.trim()));
+    if let Some(wait) = throttle.check_form(is_valid) {
         return access::too_many_requests(wait);
     }
-    match valid {
-        Some(form) => {
-            let cookie = access::cookie(form.token.trim(), &headers);
-            // A relative redirect also works under a proxy's path prefix.
-            let headers = [(header::LOCATION, "./".to_owned()), (header::SET_COOKIE, cookie)];
-            no_store((StatusCode::SEE_OTHER, headers))
-        }
-        None => {
-            let why = "invalid admin token; use the content of the instance's --admin-token-file";
-            sign_in::form(StatusCode::FORBIDDEN, why, token.0.is_some())
-        }
+    if !is_valid {
+        return sign_in::form(StatusCode::FORBIDDEN, "invalid admin token");
     }
+    let cookie = access::cookie(&token, &headers);
+    // A relative redirect also works under a proxy's path prefix.
+    let headers = [(header::LOCATION, "./".to_owned()), (header::SET_COOKIE, cookie)];
+    no_store((StatusCode::SEE_OTHER, headers))
 }
 
 /// Serves a file uncached, so that a browser never mixes versions after an upgrade.

@@ -45,27 +45,38 @@ async fn a_change_through_a_proxy_needs_the_admin_token() {
         assert_eq!(drain(&bench, header).await.0, "403", "{header}");
         assert_eq!(drain(&bench, &format!("{header}{SECRET}")).await.0, "200", "{header}");
     }
-    bench.secret.send_replace(AdminToken(None));
-    assert_eq!(drain(&bench, "").await.0, "200", "without a token, the machine itself may");
-    for header in BY_A_PROXY {
+}
+
+#[tokio::test]
+async fn only_a_direct_request_learns_where_the_local_token_is() {
+    let (bench, dir) = (Bench::start(HttpOptions::default()), tempfile::tempdir().unwrap());
+    assert!(!drain(&bench, "").await.1.contains("emnetchain-token-file"));
+    bench.secret.send_replace(AdminToken::create_local(dir.path(), bench.address).unwrap());
+    let file = dir.path().join("admin.token");
+    let (refused, says) = drain(&bench, "").await;
+    let header = format!("emnetchain-token-file: {}\r\n", file.display());
+    assert!(refused == "403" && says.contains(&header), "{says}");
+    for header in BY_A_PROXY.into_iter().chain(["host: evil.example\r\n"]) {
         let (refused, says) = drain(&bench, header).await;
-        assert!(refused == "403" && says.contains("through a proxy"), "{header}{says}");
+        assert!(refused == "403" && !says.contains("emnetchain-token-file"), "{header}{says}");
         let backup = bench.say("GET", "/api/v1/backup", header).await;
         assert_eq!(code(&backup), "403", "{header}");
     }
+    let token = std::fs::read_to_string(file).unwrap();
+    let header = format!("authorization: Bearer {}\r\n", token.trim());
+    assert_eq!(drain(&bench, &header).await.0, "200");
 }
 
 /// Proves that a name that leads here by a trick of a name server changes and reads nothing.
 #[tokio::test]
 async fn a_request_with_a_foreign_host_header_is_not_trusted_as_local() {
     let bench = Bench::start(HttpOptions::default());
-    bench.secret.send_replace(AdminToken(None));
     for host in ["203.0.113.9", "evil.example", "[2001:db8::1]:9180"] {
         let host = format!("host: {host}\r\n");
-        let (refused, says) = drain(&bench, &host).await;
-        assert!(refused == "403" && says.contains("`Host`"), "{host}{says}");
+        assert_eq!(drain(&bench, &host).await.0, "403", "{host}");
         for path in ["/", "/status", "/api/v1/chain", "/api/v1/explain?address=10.0.0.2:1"] {
-            assert_eq!(code(&bench.say("GET", path, &host).await), "403", "{host}{path}");
+            let answer = bench.say("GET", path, &host).await;
+            assert!(code(&answer) == "403" && answer.contains("`Host`"), "{host}{path}{answer}");
         }
         for path in ["/metrics", "/livez"] {
             assert_eq!(code(&bench.say("GET", path, &host).await), "200", "{host}{path}");
@@ -77,11 +88,7 @@ async fn a_request_with_a_foreign_host_header_is_not_trusted_as_local() {
 #[tokio::test]
 async fn cross_site_requests_are_refused() {
     let bench = Bench::start(HttpOptions::default());
-    for has_token in [true, false] {
-        if !has_token {
-            bench.secret.send_replace(AdminToken(None));
-        }
-        let shown = if has_token { SECRET } else { "" };
+    for shown in [SECRET, ""] {
         for site in ["origin: http://evil.example\r\n", "sec-fetch-site: cross-site\r\n"] {
             let headers = format!("{site}{shown}");
             for path in ["/api/v1/backup", "/api/v1/chain", "/status?digest"] {
@@ -103,14 +110,11 @@ async fn repair_ids_are_shown_with_the_token_alone() {
     for path in paths.into_iter().chain([stranger]) {
         let with = bench.say("GET", path, SECRET).await;
         assert!(code(&with) == "200" && shows(&with), "{path}: {with}");
-        let cookie = "cookie: emnetchain-token=secret\r\n";
-        assert!(shows(&bench.say("GET", path, cookie).await), "{path}");
+        assert!(shows(&bench.say("GET", path, &cookie_header()).await), "{path}");
         let without = bench.ask(&format!("GET {path}")).await;
         assert!(code(&without) == "200" && !shows(&without), "{path}: {without}");
         assert!(without.contains("RECONNECT"), "{path}: {without}");
     }
-    bench.secret.send_replace(AdminToken(None));
-    assert!(!shows(&bench.ask(&format!("GET {stranger}")).await));
 }
 
 /// Proves that a browser gets in by the form, reads, and changes nothing by its cookie.
@@ -148,9 +152,23 @@ async fn a_browser_signs_in() {
     assert_eq!(drain(&bench, &headers).await.0, "403");
     assert_eq!(code(&bench.say("GET", "/api/v1/backup", &headers).await), "403");
 
-    bench.secret.send_replace(AdminToken(None));
-    let form = bench.say("GET", "/", by_proxy).await;
-    assert!(form.contains("--admin-token-file") && !form.contains("<form"), "{form}");
+    // Whoever gets hold of the cookie has no admin token.
+    let value = cookie.split_once('=').unwrap().1;
+    assert!(!value.contains("secret"), "{value}");
+    assert_eq!(drain(&bench, &format!("authorization: Bearer {value}\r\n")).await.0, "403");
+    assert_eq!(code(&sign_in(value, "").await), "403");
+
+    bench.secret.send_replace(AdminToken::new("another"));
+    assert_eq!(code(&bench.say("GET", "/status", &headers).await), "403");
+}
+
+#[tokio::test]
+async fn a_local_page_keeps_working_with_an_outdated_cookie() {
+    let bench = Bench::start(HttpOptions::default());
+    bench.secret.send_replace(AdminToken::new("another"));
+    for _ in 0..2 * LOCAL_RATE_FACTOR * TOKEN_GUESSES_BURST {
+        assert_eq!(code(&bench.say("GET", "/status", &cookie_header()).await), "200");
+    }
 }
 
 /// Asks from another loopback address than all the others.

@@ -193,7 +193,7 @@ async fn routes_and_operations_are_the_same() {
 async fn every_operation_responds_and_authenticates_as_described() {
     let (bench, document) = start().await;
     let proxied = "via: 1.1 proxy\r\n";
-    let cookie = "cookie: emnetchain-token=secret\r\n";
+    let cookie = &*cookie_header();
     for (method, path, operation) in operations(&document) {
         let body = if method == "POST" { "{}" } else { "" };
         for (scheme, credentials) in [("adminToken", TOKEN), ("adminCookie", cookie), ("", "")] {

@@ -56,6 +56,7 @@ fn http() {
     let queue = queue::RequestQueue::new(128, 0, Metrics::new());
     let life = ConnectionActivity::new(Duration::from_secs(3600), queue);
     let routes = TowerToHyperService::new(router);
+    let cookie = AdminToken::new("secret").cookie_value();
     let target = Target::new("http", 512 * 1024).inputs_below(2048);
     target.run(2000, |input, chance| {
         // Enough callers that none of them uses up its guesses of the token.
@@ -80,7 +81,7 @@ fn http() {
         assert!(knows || before == 0, "a change without the token");
         let shown = String::from_utf8_lossy(&answer);
         let told = has(&answer, b"\\u003cb\\u003e") || has(&answer, b"\"<b>\"");
-        assert!(knows || !told, "an id that waits: {shown}");
+        assert!(knows || has(input, cookie.as_bytes()) || !told, "an id that waits: {shown}");
         if answer.is_empty() {
             return false;
         }

@@ -72,8 +72,13 @@ fn sources(
     backend: Arc<dyn Backend>,
 ) -> (HttpSources, watch::Sender<Readiness>, watch::Sender<AdminToken>) {
     let (readiness, receiver) = watch::channel(Readiness::NotReady("no leader".into()));
-    let (secret, token) = watch::channel(AdminToken(Some("secret".into())));
+    let (secret, token) = watch::channel(AdminToken::new("secret"));
     (HttpSources::new(backend, &metrics, &receiver, token), readiness, secret)
+}
+
+/// Returns the header with which a browser shows that it has signed in.
+fn cookie_header() -> String {
+    format!("cookie: emnetchain-token={}\r\n", AdminToken::new("secret").cookie_value())
 }
 
 /// Returns everything until the server closes, which it must do within a bound.
@@ -158,16 +163,15 @@ async fn changes_are_made_by_post_with_json() {
     assert_eq!(post("promote", json, "{").await.0, "400");
     let wrong = json.replace("secret", "wrong");
     assert_eq!(post("drain", &wrong, "{}").await.0, "403");
-    bench.secret.send_replace(AdminToken(Some("another".into())));
+    bench.secret.send_replace(AdminToken::new("another"));
     assert_eq!(post("drain", json, "{}").await.0, "403", "it was changed meanwhile");
 }
 
 #[tokio::test]
 async fn a_wrong_method_or_path_gets_an_error_with_the_valid_choices() {
     let bench = Bench::start(HttpOptions::default());
-    bench.secret.send_replace(AdminToken(None));
     for path in ["/", "/livez", "/metrics", "/readyz", "/status"] {
-        let answer = bench.ask(&format!("POST {path}")).await;
+        let answer = bench.say("POST", path, "authorization: Bearer secret\r\n").await;
         assert!(answer.starts_with("HTTP/1.1 405 "), "{answer}");
         assert!(answer.contains("allow: GET,HEAD\r\n"), "{answer}");
         assert!(error(&answer).contains("`Allow`"), "{answer}");
