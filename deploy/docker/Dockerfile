@@ -30,7 +30,6 @@ ENV EMNETCHAIN_CHAIN_ADDR=[::]:8081 \
     EMNETCHAIN_DIS_ADDR=[::]:8080 \
     EMNETCHAIN_UDP_ADDR=[::]:3478 \
     EMNETCHAIN_HTTP_ADDR=[::]:9180 \
-    EMNETCHAIN_METRICS_CHAIN_NAMES=off \
     EMNETCHAIN_DATA_DIR=/data/emnetchain
 # 8081 is for clients and the relay over TCP, 8080 for repairs by plain JSON clients, and 3478 for
 # STUN and the relay over UDP. 7000 is for Raft, and 9180 for the HTTP API and the metrics.

@@ -66,6 +66,9 @@ spec:
               value: /tls/node.pem
             - name: EMNETCHAIN_RAFT_TLS_KEY
               value: /tls/node.key
+            # A backup is made outside the pod, where a token in the data directory is out of reach.
+            - name: EMNETCHAIN_ADMIN_TOKEN_FILE
+              value: /admin/admin.token
             - name: EMNETCHAIN_LOG_FORMAT
               value: json
             # Web pages need EMNETCHAIN_WEB_ORIGINS, and EMNETCHAIN_WEB_URLS with a URL for each pod;
@@ -113,6 +116,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: relay, mountPath: /relay, readOnly: true}
+            - {name: admin, mountPath: /admin/admin.token, subPath: admin.token, readOnly: true}
             # Mount each file separately, so that a container sees only its own private key.
             - {name: tls, mountPath: /tls/ca.pem, subPath: ca.pem, readOnly: true}
             - name: tls
@@ -129,6 +133,8 @@ spec:
           configMap: {name: emnetchain-relay, optional: true}
         - name: tls
           secret: {secretName: emnetchain-raft-tls, defaultMode: 0400}
+        - name: admin
+          secret: {secretName: emnetchain-admin, defaultMode: 0400}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

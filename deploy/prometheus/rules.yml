@@ -329,7 +329,9 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: chain {{ $labels.chain }} has {{ $value }} broken links"
+          summary: >-
+            {{ $labels.job }}: {{ if eq $labels.chain "_other" }}one or more chains have{{ else }}chain
+            {{ $labels.chain }} has{{ end }} {{ $value }} broken links
           runbook: deploy/RUNBOOK.md#a-chain-is-broken
 
       - alert: EMNetChainLinksWithoutPath

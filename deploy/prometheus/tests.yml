@@ -776,7 +776,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, chain: _other, severity: warning}
             exp_annotations:
-              summary: "emnetchain: chain _other has 1 broken links"
+              summary: "emnetchain: one or more chains have 1 broken links"
               runbook: deploy/RUNBOOK.md#a-chain-is-broken
 
   - name: a stale replica raises no alert about chains

@@ -65,7 +65,8 @@ impl Processor {
 /// Instance 3 runs on `processor`, and instance `leader` takes over from instance 1.
 fn assert_serves_in_a_mixed_cluster(processor: Processor, leader: usize) {
     let dir = TempDir::new().unwrap();
-    let mut cluster = Cluster::new(&["--access-keys-file", &keys_file(dir.path())]);
+    let mut cluster =
+        Cluster::new(&["--access-keys-file", &keys_file(dir.path()), "--access-tokens=optional"]);
     cluster.make_certificates();
     cluster.start_these(&[1, 2]);
     cluster.put(3, processor.serve(&cluster.data_dir(3), cluster.arguments(3)));

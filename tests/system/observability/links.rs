@@ -82,7 +82,7 @@ fn encrypted_links_are_counted_by_path_and_time_without_a_path_spans_relinks() {
 #[test]
 fn a_gap_is_timed_until_it_closes() {
     let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &["--metrics-chain-names", "off"]);
+    let service = Service::start(dir.path(), &[]);
     let longest = || service.metric("emnetchain_longest_broken_seconds");
     let mut crowd = super::crowd::Crowd::new(&service);
     crowd.lose_one(&service, || eventually("it lasts", || (longest() > 0.0).then_some(())));

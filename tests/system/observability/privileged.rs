@@ -54,7 +54,8 @@ fn privileged_every_panel_shows_something_and_the_right_alerts_fire() {
     prometheus.expect("sum(up)", |up| up == [3.0]);
     assert_eq!(prometheus.panel("raft: Snapshot age"), [0.0; 0], "there is none yet");
     // Requesting a backup makes the instance build a snapshot.
-    let backup = "GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n\r\n";
+    let token = cluster.at(1).admin_header();
+    let backup = format!("GET /api/v1/backup HTTP/1.1\r\nhost: localhost\r\n{token}\r\n");
     let _download = Client::say(cluster.at(1).address("HTTP"), backup);
 
     let page = TempDir::new().unwrap();

@@ -45,6 +45,8 @@ fn the_image_builds_serves_checks_and_backs_up() {
 
     let online = machine.run("docker exec emnetchain EMNetChain backup /data/online.backup");
     assert!(online.contains("3 clients"));
+    assert!(machine.fail("cd; EMNetChain backup chain.backup").contains("--admin-token-file"));
+    assert!(machine.run(&format!("cd; {}", task("back up a running"))).contains("3 clients"));
     assert_eq!(machine.run("docker wait $(docker stop emnetchain)"), "0\n");
     let health = machine.fail("docker run --rm --network host emnetchain health");
     assert!(health.contains("cannot connect to"), "{health}");

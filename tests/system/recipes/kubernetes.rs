@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::Value;
 
 use super::{
-    files::{deploy, items, text, yaml, yaml_documents},
+    files::{commands, deploy, items, text, yaml, yaml_documents},
     kubectl::Operator,
     process::{PROGRAM, Terminal, shell},
     replace::voters,
@@ -65,6 +65,19 @@ fn a_lost_volume_is_replaced_and_routine_procedures_work() {
     expect_ids(&mut operator, &[1, 1_000_002, 3, 4]);
     operator.follow("Remove an instance");
     expect_ids(&mut operator, &[1, 1_000_002, 3]);
+}
+
+#[test]
+#[ignore = "needs root, bwrap, machines, python3"]
+fn a_backup_through_a_forwarded_port_needs_the_token_of_the_install() {
+    let mut operator = install();
+    expect_ids(&mut operator, &[1, 2, 3]);
+    // A forwarded connection begins on the pod's loopback interface.
+    let in_pod = operator.set.net.host(1).wrapper().join(" ");
+    let refusal = operator.run(&format!("! {in_pod} EMNetChain backup chain.backup 2>&1"));
+    assert!(refusal.contains("pass --admin-token-file"), "{refusal}");
+    let [backup] = commands("kubernetes/backup.md", "Back up").try_into().unwrap();
+    assert!(operator.run(&format!("{in_pod} {backup}")).contains("2 clients"));
 }
 
 #[test]

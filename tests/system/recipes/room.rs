@@ -9,8 +9,9 @@ use super::{
 };
 use crate::support::{eventually_eq, net::Host};
 
-/// The admin addresses of a lone instance and of the Compose file. Commands use whichever answers.
-const ADMIN: &str = "--http-addr 127.0.0.1:9180,127.0.0.1:9181";
+/// The program, where it can read the admin token: on the machine, or else in a container.
+const ADMIN: &str = "$([ -d /var/lib/emnetchain ] ||
+    echo docker exec $(docker ps -q --filter name=emnetchain | head -n 1)) EMNetChain";
 
 pub(crate) struct Room {
     nodes: [Terminal; 2],
@@ -19,7 +20,7 @@ pub(crate) struct Room {
 
 impl Room {
     pub(crate) fn open(server: &Machine, clients: &Host, service: &str) -> Self {
-        server.wait_for(&format!("EMNetChain chain create kept --max 7 {ADMIN}"));
+        server.wait_for(&format!("{ADMIN} chain create kept --max 7"));
         let url = format!("{service}/kept");
         let nodes = ["ada", "bob"].map(|name| Terminal::node(clients.command(PROGRAM), &url, name));
         nodes[0].wait_for_link("bob");
@@ -30,7 +31,7 @@ impl Room {
     /// Waits until the service has the chain's join policy, and both nodes under their old ids.
     pub(crate) fn expect_intact(&self, server: &Machine) {
         // A change needs a quorum, and is refused for a chain that was never created.
-        server.wait_for(&format!("EMNetChain chain change kept --max 7 {ADMIN}"));
+        server.wait_for(&format!("{ADMIN} chain change kept --max 7"));
         for node in &self.nodes {
             let is_connected =
                 || node.output().rsplit("\"trouble\":").next().unwrap().starts_with("null");
@@ -41,7 +42,6 @@ impl Room {
 }
 
 fn member_ids(server: &Machine) -> Vec<Value> {
-    let room: Value =
-        server.run(&format!("EMNetChain chain members kept --json {ADMIN}")).parse().unwrap();
+    let room: Value = server.run(&format!("{ADMIN} chain members kept --json")).parse().unwrap();
     items(&room["members"]).map(|member| member.get("id").unwrap().clone()).collect()
 }

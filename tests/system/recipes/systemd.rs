@@ -190,7 +190,6 @@ fn a_second_install_keeps_the_configuration_and_each_upgrade_installs_its_unit()
     let install = commands("systemd.md", "Install").join("\n");
     machine.run(&install);
     let config = machine.run("cd /etc/emnetchain; echo 'gather = \"7s\"' >> *.toml; cat *.toml");
-    assert!(config.contains("\nmetrics_chain_names = \"off\"\n"), "{config}");
     machine.run(&install);
     assert_eq!(machine.run("cat /etc/emnetchain/*.toml"), config);
 
