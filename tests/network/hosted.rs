@@ -247,7 +247,8 @@ impl Hosted {
         command.args(["--pdeathsig", "KILL"]);
         command.args(self.disks.get(&id).into_iter().flat_map(Syncs::wrapper));
         command.args(line.split_whitespace()).args(self.flags);
-        let started = Service::try_start_as(command, Path::new(state), Vec::new());
+        let started =
+            Service::try_start_as(command, &Path::new("/var/lib").join(state), Vec::new());
         self.instances.insert(id, started.unwrap());
     }
 

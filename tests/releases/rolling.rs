@@ -38,6 +38,10 @@ fn restart_as(cluster: &mut Cluster, load: &Load, id: usize, version: Version) {
 fn operate(version: Version, cluster: &Cluster, id: usize, words: &[&str]) -> bool {
     let http = cluster.at(id).address("HTTP").to_string();
     let mut command = version.command();
+    // The released command does not look for an instance's own token.
+    if matches!(version, Released) && cluster.status(id)["version"] == env!("CARGO_PKG_VERSION") {
+        command.env("EMNETCHAIN_ADMIN_TOKEN_FILE", cluster.data_dir(id).join("admin.token"));
+    }
     command.arg("cluster").args(words).args(["--http-addr", &http]).finish().status.success()
 }
 
@@ -79,7 +83,8 @@ fn issuer_at(cluster: &Cluster, id: usize) -> Value {
 #[ignore = "needs the git history"]
 fn a_released_cluster_is_upgraded_under_load() {
     let dir = tempfile::tempdir().unwrap();
-    let flags = ["--emnet-addr", "127.0.0.1:0", "--access-keys-file", &keys_file(dir.path())];
+    let keys = format!("--access-keys-file={}", keys_file(dir.path()));
+    let flags = ["--emnet-addr", "127.0.0.1:0", &keys, "--access-tokens=optional"];
     let mut cluster = Cluster::new(&flags);
     cluster.make_certificates();
     for id in cluster.ids() {

@@ -2,6 +2,7 @@
 //! and measures how metrics scrapes and snapshots affect them.
 
 use std::{
+    fs,
     io::{self, BufRead as _, BufReader, Write as _},
     net::{SocketAddr, TcpStream},
     sync::mpsc::{self, RecvTimeoutError},
@@ -53,10 +54,11 @@ pub(crate) async fn large(
     for round in 0..rounds {
         // Each round sends its HTTP requests to the next instance, so the leader gets some too.
         let http = large.server.http.at(round);
+        let token = large.admin_header(http)?;
         let small = Populated::start(program, SMALL, plan.patience).await?.links(plan).await;
         let quiet = large.links(plan).await;
-        let (scraped, scrapes) = SCRAPES.beside(http, large.links(plan)).await?;
-        let (copied, snapshots) = SNAPSHOTS.beside(http, large.links(plan)).await?;
+        let (scraped, scrapes) = SCRAPES.beside(http, &token, large.links(plan)).await?;
+        let (copied, snapshots) = SNAPSHOTS.beside(http, &token, large.links(plan)).await?;
         println!("large, round {}: {scrapes} scrapes, {snapshots} snapshots", round + 1);
         all.push([quiet, small, scraped, copied]);
     }
@@ -67,7 +69,7 @@ pub(crate) async fn large(
 struct Populated {
     chain: Chain,
     server: Server,
-    _directory: TempDir,
+    directory: TempDir,
 }
 
 impl Populated {
@@ -79,7 +81,16 @@ impl Populated {
         if wrongs.total() > 0 {
             return Err(io::Error::other(format!("the server was wrong as it filled: {wrongs}")));
         }
-        Ok(Self { chain, server, _directory: directory })
+        Ok(Self { chain, server, directory })
+    }
+
+    /// Returns the header line with the admin token that the instance at `http` has made, if any.
+    fn admin_header(&self, http: SocketAddr) -> io::Result<String> {
+        let data_dirs = fs::read_dir(&self.directory)?.flatten();
+        let mut tokens =
+            data_dirs.filter_map(|it| fs::read_to_string(it.path().join("admin.token")).ok());
+        let token = tokens.find(|token| token.trim().ends_with(&format!("@{http}")));
+        Ok(token.map(|it| format!("Authorization: Bearer {}\r\n", it.trim())).unwrap_or_default())
     }
 
     async fn links(&self, plan: &Plan) -> Outcome {
@@ -92,13 +103,15 @@ impl Chore {
     async fn beside(
         self,
         http: SocketAddr,
+        token: &str,
         load: impl Future<Output = Outcome>,
     ) -> io::Result<(Outcome, usize)> {
         let (running, ended) = mpsc::channel::<()>();
+        let token = token.to_owned();
         let operator = thread::spawn(move || {
             let mut done = 0;
             while ended.recv_timeout(self.pause) == Err(RecvTimeoutError::Timeout) {
-                self.fetch(http)?;
+                self.fetch(http, &token)?;
                 done += 1;
             }
             io::Result::Ok(done)
@@ -108,10 +121,11 @@ impl Chore {
         Ok((outcome, operator.join().expect("it does not panic")?))
     }
 
-    fn fetch(self, http: SocketAddr) -> io::Result<()> {
+    fn fetch(self, http: SocketAddr, token: &str) -> io::Result<()> {
         let (mut stream, path) = (TcpStream::connect(http)?, self.path);
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n");
+        let request =
+            format!("GET {path} HTTP/1.1\r\nHost: {http}\r\n{token}Connection: close\r\n\r\n");
         stream.write_all(request.as_bytes())?;
         let (mut answer, mut status) = (BufReader::with_capacity(1 << 16, stream), String::new());
         answer.read_line(&mut status)?;

@@ -142,7 +142,7 @@ impl CProject {
         let claims = "tokens_admit lovelace --moderate yes --exclusive";
         self.run(&format!("'{}' token {claims} {keys} >token", crate::program()));
         self.run(&format!("'{}' token tokens_admit bob --size 1 {keys} >solo", crate::program()));
-        let desk = Desk::new(&keys);
+        let desk = Desk::new(&format!("{keys} --access-tokens optional"));
         for case in cases(include_str!("interface.c")) {
             let tokens = "ACCESS_TOKEN=$(cat token) SOLO_TOKEN=$(cat solo)";
             let command = format!("env {tokens} ./interface {case}");

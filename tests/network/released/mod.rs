@@ -57,7 +57,7 @@ fn released_pages_run_on_both_packages_and_share_a_room_through_either_service()
         let mut command = host.command(&server);
         command.args(["-dis-addr", "127.0.0.1:8080", "-chain-addr"]);
         command.arg(format!("127.0.0.1:8081,{public}:8081"));
-        command.args(["--access-keys-file", &keys_file(data.path())]);
+        command.args(["--access-keys-file", &keys_file(data.path()), "--access-tokens=optional"]);
         let service = Terminal::spawn(command.arg("--data-dir").arg(data.path().join("data")));
         service.expect("HTTP Server listening");
         let browser = Browser::serving(host, site.path());

@@ -33,6 +33,7 @@ cp -a data /var/lib/emnetchain
 install -m 640 -g emnetchain access.keys /etc/emnetchain/
 cat >> /etc/emnetchain/emnetchain.toml <<END
 access_keys_file = "/etc/emnetchain/access.keys"
+access_tokens = "optional"
 http_addr = "[::]:9180"
 web_urls = ["wss://host1.test:8081", "wss://host2.test:8081", "wss://host3.test:8081"]
 END

@@ -81,7 +81,7 @@ fn a_replaced_member_is_announced_as_removed_and_evicts_no_ban() {
         let cheat = join(&service, number, "game", &format!("cheat{number}")).unwrap();
         let removal = json!({"name": "game", "member": cheat.id, "ban_seconds": 600});
         let mut operator = HttpConnection::open(service.address("HTTP")).unwrap();
-        operator.send("POST /api/v1/chain/remove", "", &removal).unwrap();
+        operator.send("POST /api/v1/chain/remove", &service.admin_token(), &removal).unwrap();
         assert_eq!(operator.receive().unwrap().0, 200);
         assert_eq!(host.hear("REMOVED").unwrap()["nodes"], json!([cheat.id]));
     }

@@ -20,11 +20,29 @@ fn check_config(flags: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_token_may_omit_its_audience_unless_the_operator_requires_one() {
-    for required in [&[][..], &["--access-audience-required", "on"]] {
-        let (service, dir) = start(&[&["--access-audience", "games"], required].concat());
+fn access_keys_refuse_a_newcomer_without_a_token_unless_tokens_are_optional() {
+    for (flags, is_optional) in [(&[][..], false), (&["--access-tokens=optional"], true)] {
+        let (service, _dir) = start(flags);
+        join(&service, 1, "blue", "ada").unwrap();
+        let url = format!("emnet://{}/red", service.chain());
+        let output = program().args(["node", &url, "--stdin"]).env_clear().finish();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.success(), is_optional, "{said}");
+        assert_eq!(said.contains("requires an access token"), !is_optional, "{said}");
+        assert_eq!(service.log().contains("--access-tokens optional admits"), !is_optional);
+    }
+}
+
+#[test]
+fn a_token_must_name_the_audience_unless_the_operator_waives_that() {
+    for (rule, is_optional) in [
+        (&[][..], false),
+        (&["--access-audience-required", "on"], false),
+        (&["--access-audience-required", "off"], true),
+    ] {
+        let (service, dir) = start(&[&["--access-audience", "games"], rule].concat());
         let cases = [
-            (json!(null), required.is_empty()),
+            (json!(null), is_optional),
             (json!("games"), true),
             (json!(["mail", "games"]), true),
             (json!("mail"), false),
@@ -36,9 +54,7 @@ fn a_token_may_omit_its_audience_unless_the_operator_requires_one() {
             let token = sign(json!({"chain": "*", "emnet": {"manage": true}, "aud": aud}));
             assert_eq!(status_with(&service, &token), if is_valid { 200 } else { 403 }, "{aud}");
         }
-        for (flags, is_valid) in
-            [(&["--access-audience", "games"][..], true), (&[], required.is_empty())]
-        {
+        for (flags, is_valid) in [(&["--access-audience", "games"][..], true), (&[], is_optional)] {
             let mut issue = program();
             issue.args(["token", "*", "--manage", "--access-keys-file", &keys_file(dir.path())]);
             let output = issue.args(flags).env("EMNETCHAIN_CONFIG", "/unreadable").finish();

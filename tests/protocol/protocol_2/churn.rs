@@ -81,7 +81,7 @@ fn explain_gives_the_shorter_of_two_retentions() {
 #[test]
 fn abandoned_clients_are_evicted_before_connected_ones() {
     let dir = TempDir::new().unwrap();
-    let service = Service::start(dir.path(), &["--clients-max", "20"]);
+    let service = Service::start(dir.path(), &["--clients-max", "20", "--metrics-chain-names=on"]);
     for number in 0..15 {
         room(&service, &format!("dead{number}"), 2 * number);
         service.expect_metric("emnetchain_abandoned_clients", f64::from(2 * number + 2).min(20.0));

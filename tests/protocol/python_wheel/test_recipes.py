@@ -49,7 +49,7 @@ class Matchmaking(WheelCase):
         keys = self.directory / "access.keys"
         keys.touch(mode=0o600)
         keys.write_bytes(base64.encodebytes(os.urandom(32)))
-        self.url = await self.service("--access-keys-file", str(keys))
+        self.url = await self.service("--access-keys-file", str(keys), "--access-tokens", "optional")
         address = self.url.partition("?")[0]
         self.player, self.private, self.hall, self.back_end = (
             source.replace("emnet://127.0.0.1", address).replace("emnetchain-dev/access.keys", str(keys))
