@@ -2,24 +2,37 @@
 //! page is denied.
 
 use axum::{
+    extract::Request,
     http::{StatusCode, header},
     response::Response,
 };
 
-use super::no_store;
+use super::{access::would_expose_token, no_store};
 
 /// The form's Content Security Policy; it allows no scripts.
 const FORM_POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; \
     form-action 'self'; frame-ancestors 'none'";
 
+const NEEDS_TLS: &str = "<p>The admin token is not sent without TLS over a public network. Use a \
+    proxy with https:// or an SSH tunnel, or add <code>?insecure</code> to the URL to send it in \
+    plaintext.</p>";
+
+/// Like [`form`], but withholds the form if the token would cross a public network without TLS.
+pub(super) fn ask(request: &Request, status: StatusCode, why: &str) -> Response {
+    if would_expose_token(request) { page(status, why, NEEDS_TLS) } else { form(status, why) }
+}
+
 /// Returns a page with the notice `why` and the form.
 pub(super) fn form(status: StatusCode, why: &str) -> Response {
-    let form = include_str!("page/sign-in.html");
+    page(status, why, include_str!("page/sign-in.html"))
+}
+
+fn page(status: StatusCode, why: &str, content: &str) -> Response {
     let text = format!(
         "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><title>EMNetChain</title>\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\
          <link rel=\"stylesheet\" href=\"page/style.css\">\
-         <h1>EMNetChain</h1><p class=\"notice\">{why}.</p>{form}</html>\n"
+         <h1>EMNetChain</h1><p class=\"notice\">{why}.</p>{content}</html>\n"
     );
     let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),

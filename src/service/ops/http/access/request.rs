@@ -9,7 +9,10 @@ use axum::{
 };
 
 use super::{AdminToken, RemoteIp};
-use crate::net::proxy_headers::is_proxy_header;
+use crate::{
+    base::plaintext::{INSECURE, PlaintextSecret},
+    net::proxy_headers::is_proxy_header,
+};
 
 /// The name of the sign-in cookie.
 pub(in crate::ops::http) const COOKIE: &str = "emnetchain-token";
@@ -65,6 +68,19 @@ impl RequestFacts {
 
 fn is(headers: &HeaderMap, name: &str, value: &str) -> bool {
     headers.get(name).is_some_and(|it| it.as_bytes() == value.as_bytes())
+}
+
+/// Returns whether a token that the browser sent next would cross a public network without TLS,
+/// although its URL lacks `?insecure`. A proxy that names no scheme is presumed to use TLS.
+pub(in crate::ops::http) fn would_expose_token(request: &Request) -> bool {
+    let headers = request.headers();
+    let clients = match headers.keys().any(|name| is_proxy_header(name.as_str())) {
+        false => Vec::from_iter(request.extensions().get::<RemoteIp>().map(|remote| remote.0)),
+        true if is(headers, "x-forwarded-proto", "http") => forwarded_for(headers),
+        true => Vec::new(),
+    };
+    request.uri().query() != Some(INSECURE)
+        && clients.iter().any(|ip| PlaintextSecret::ADMIN_TOKEN.check(ip).is_err())
 }
 
 /// The headers in which proxies report the client's address.

@@ -8,7 +8,7 @@ use std::future::ready;
 
 use axum::{
     Extension,
-    extract::State,
+    extract::{Request, State},
     http::{HeaderMap, Method, StatusCode, header},
     response::{IntoResponse, Response},
 };
@@ -64,8 +64,8 @@ struct SignInForm {
 }
 
 /// Shows the form on request, for a user who already has access but wants to see repair ids.
-async fn form() -> Response {
-    sign_in::form(StatusCode::OK, "sign in with the admin token to see repair ids")
+async fn form(request: Request) -> Response {
+    sign_in::ask(&request, StatusCode::OK, "sign in with the admin token to see repair ids")
 }
 
 /// Exchanges the token in the form for a cookie.

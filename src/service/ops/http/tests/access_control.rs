@@ -117,6 +117,33 @@ async fn repair_ids_are_shown_with_the_token_alone() {
     }
 }
 
+#[tokio::test]
+async fn the_form_asks_for_no_token_that_would_cross_a_public_network_in_plaintext() {
+    let bench = Bench::start(HttpOptions::default());
+    for (query, client, scheme, has_form) in [
+        ("", "192.0.2.7", "http", false),
+        ("?insecure", "192.0.2.7", "http", true),
+        ("", "192.0.2.7", "https", true),
+        ("", "10.0.0.7", "http", true),
+    ] {
+        let headers = format!("x-forwarded-for: {client}\r\nx-forwarded-proto: {scheme}\r\n");
+        for path in ["/", "/sign-in"] {
+            let page = bench.say("GET", &format!("{path}{query}"), &headers).await;
+            assert_eq!([page.contains("<form"), !page.contains("TLS")], [has_form; 2], "{page}");
+        }
+    }
+}
+
+#[test]
+fn a_direct_request_exposes_the_token_only_from_a_public_address() {
+    use super::super::access::{RemoteIp, would_expose_token};
+
+    for (ip, is_exposed) in [("192.0.2.7", true), ("10.0.0.7", false), ("::1", false)] {
+        let request = axum::extract::Request::builder().extension(RemoteIp(ip.parse().unwrap()));
+        assert_eq!(would_expose_token(&request.body(Default::default()).unwrap()), is_exposed);
+    }
+}
+
 /// Proves that a browser gets in by the form, reads, and changes nothing by its cookie.
 #[tokio::test]
 async fn a_browser_signs_in() {
