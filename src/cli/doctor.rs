@@ -45,11 +45,15 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
     Ok(if is_ok { Exit::Clean } else { Exit::Unavailable })
 }
 
-/// Returns the URL if it is a web page's, and checks that the options fit its kind.
+/// Returns the URL to dial if it is a web page's, and checks that the options fit its kind.
 fn web_url(url: &str, args: &DoctorArgs) -> Result<Option<WebSocketUrl>, Failure> {
     let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
     match (matches!(scheme.as_deref(), Some("ws" | "wss")), args.join, &args.origin) {
-        (true, false, _) => split_insecure(url).0.parse().map(Some).map_err(Failure::usage),
+        (true, false, _) => {
+            let mut url: WebSocketUrl = split_insecure(url).0.parse().map_err(Failure::usage)?;
+            url.take_chain_name().map_err(Failure::usage)?;
+            Ok(Some(url))
+        }
         (true, true, _) => Err(Failure::usage("--join needs an emnet:// or emnets:// URL")),
         (false, _, Some(_)) => Err(Failure::usage("--origin needs a ws:// or wss:// URL")),
         (false, _, None) => Ok(None),

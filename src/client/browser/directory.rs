@@ -10,7 +10,7 @@ use std::{
 use crate::{
     base::{
         plaintext::{INSECURE, NeedsTls, PlaintextSecret, split_insecure},
-        web_url::WebSocketUrl,
+        web_url::{RoomPathError, WebSocketUrl},
     },
     client::{
         core::network::PageNetwork,
@@ -41,6 +41,9 @@ pub enum PageUrlError {
          `.` and `_` in the room's name"
     )]
     Form,
+    /// One has a path that is neither a room's name nor the recipes' prefix.
+    #[error(transparent)]
+    Path(#[from] RoomPathError),
     /// There are none, or too many.
     #[error("give from 1 to {ADDRESSES_MAX} URLs")]
     Count,
@@ -68,10 +71,12 @@ pub(super) struct InstanceDirectory {
 
 impl InstanceDirectory {
     /// Also returns what the first URL is to the core.
-    pub(super) fn new(urls: &[String]) -> Result<(Self, ServiceUrl), PageUrlError> {
-        let parsed: Option<Vec<_>> = urls.iter().map(|url| parse(url)).collect();
+    pub(super) fn new(
+        urls: &[String],
+        room: Option<&str>,
+    ) -> Result<(Self, ServiceUrl), PageUrlError> {
         let (given, services): (Vec<_>, Vec<_>) =
-            parsed.ok_or(PageUrlError::Form)?.into_iter().unzip();
+            urls.iter().map(|url| parse(url, room)).collect::<Result<_, _>>()?;
         let service = services.first().filter(|_| urls.len() <= ADDRESSES_MAX);
         let service = service.ok_or(PageUrlError::Count)?;
         if services.iter().any(|other| other.name != service.name) {
@@ -174,19 +179,23 @@ fn distinct<'a>(urls: impl Iterator<Item = &'a WebSocketUrl>) -> Vec<WebSocketUr
 }
 
 /// Splits the chain's name off a WebSocket URL. A native node's URL stands for its chain port.
-fn parse(text: &str) -> Option<(WebSocketUrl, ServiceUrl)> {
+fn parse(text: &str, room: Option<&str>) -> Result<(WebSocketUrl, ServiceUrl), PageUrlError> {
+    let service = |text: &str| ServiceUrl::with_room(text, room).map_err(|_| PageUrlError::Form);
     let (without_query, is_insecure) = split_insecure(text);
     let Ok(mut url) = without_query.parse::<WebSocketUrl>() else {
-        let service: ServiceUrl = text.parse().ok()?;
+        let service = service(text)?;
         let url =
-            WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure)?;
-        return Some((url, service));
+            WebSocketUrl::advertised(&service.chain.to_string(), service.scheme == Scheme::Secure);
+        return Ok((url.ok_or(PageUrlError::Form)?, service));
     };
+    let name = url.take_chain_name()?;
     // A slash behind the name must not put all chains into the default one.
-    let name = Some(url.take_chain_name()).filter(|name| !name.is_empty() || url.path == "/")?;
+    if name.is_empty() && room.is_none() && url.path != "/" {
+        return Err(PageUrlError::Form);
+    }
     let scheme = if url.is_secure { "emnets" } else { "emnet" };
-    let service = format!("{scheme}://{}/{name}", url.authority()).parse().ok()?;
-    Some((url, ServiceUrl { is_insecure, ..service }))
+    let service = service(&format!("{scheme}://{}/{name}", url.authority()))?;
+    Ok((url, ServiceUrl { is_insecure, ..service }))
 }
 
 /// The instance's own host comes first: behind a NAT or a proxy, it knows only its port.
@@ -204,19 +213,27 @@ mod tests {
     use super::*;
 
     fn directory(urls: &[&str]) -> Result<(InstanceDirectory, ServiceUrl), PageUrlError> {
-        InstanceDirectory::new(&Vec::from_iter(urls.iter().map(|it| (*it).to_owned())))
+        InstanceDirectory::new(&Vec::from_iter(urls.iter().map(|it| (*it).to_owned())), None)
     }
 
     #[test]
-    fn the_last_segment_of_a_url_names_the_chain() {
-        for (text, dialled, chain) in [
-            ("ws://a:8081", "ws://a:8081/", ""),
-            ("wss://a/blue", "wss://a:443/", "blue"),
-            ("wss://a/one/blue", "wss://a:443/one/", "blue"),
-            ("emnets://a/blue", "wss://a:8081/", "blue"),
+    fn a_path_names_the_room_alone_or_after_the_prefix_of_the_recipes() {
+        for (text, room, dialled, chain) in [
+            ("ws://a:8081", None, "ws://a:8081/", ""),
+            ("wss://a/blue", None, "wss://a:443/", "blue"),
+            ("wss://a/emnet", None, "wss://a:443/", "emnet"),
+            ("wss://a/emnet/blue", None, "wss://a:443/emnet/", "blue"),
+            ("wss://a/one/two/", Some("blue"), "wss://a:443/one/two/", "blue"),
+            ("ws://a?insecure", Some("blue"), "ws://a:80/", "blue"),
+            ("emnets://a/blue", None, "wss://a:8081/", "blue"),
+            ("emnets://a", Some("blue"), "wss://a:8081/", "blue"),
         ] {
-            let (directory, service) = directory(&[text]).unwrap();
-            assert_eq!((&*directory.given[0].to_string(), &*service.name), (dialled, chain));
+            let (url, service) = parse(text, room).unwrap();
+            assert_eq!((&*url.to_string(), &*service.name), (dialled, chain));
+        }
+        for text in ["ws://a/ada/notes", "ws://a/emnet/ada/notes", "ws://a/x/emnet/b", "ws://a//b"]
+        {
+            assert!(matches!(parse(text, None), Err(PageUrlError::Path(_))), "{text}");
         }
         for urls in [&[][..], &["ws://a/b c"], &["ws://a/b/"], &["ws://a/b", "ws://c/d"]] {
             assert!(directory(urls).is_err(), "{urls:?}");

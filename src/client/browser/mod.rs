@@ -54,7 +54,7 @@ pub struct PageNode<Task> {
 }
 
 impl ChainBuilder {
-    /// Joins by any of the `urls` in place of the builder's URL and room. `identity` must be
+    /// Joins by any of the `urls` in place of the builder's URL. `identity` must be
     /// random: its first 16 bytes are the node's secret, and the others make its key.
     ///
     /// # Errors
@@ -65,7 +65,7 @@ impl ChainBuilder {
         identity: &[u8; 48],
         io: Io,
     ) -> Result<PageNode<impl Future<Output = ()> + use<Io>>, PageJoinError> {
-        let (directory, service) = InstanceDirectory::new(urls)?;
+        let (directory, service) = InstanceDirectory::new(urls, self.room.as_deref())?;
         let service = self.with_seats(service).map_err(JoinFailed::from)?;
         let may_send_token = match directory.check_token() {
             Err(refusal) if self.has_token() => return Err(JoinFailed::needs_tls(refusal).into()),

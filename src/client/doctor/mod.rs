@@ -81,17 +81,16 @@ pub async fn diagnose(
     Ok(doctor.findings)
 }
 
-/// Checks the URL of a web page with this `origin`.
+/// Checks the URL that a web page with this `origin` dials, which has no room's name.
 ///
 /// # Errors
 ///
 /// If the CA file is unusable.
 pub async fn diagnose_web(
-    mut url: WebSocketUrl,
+    url: WebSocketUrl,
     options: &NodeOptions,
     origin: Option<HeaderValue>,
 ) -> Result<Vec<Diagnosis>, JoinFailed> {
-    url.take_chain_name();
     let service: ServiceUrl = url.authority().parse()?;
     let tls = url.is_secure.then(|| TlsClient::new(options.ca.as_deref())).transpose()?;
     let resolver = Resolver::default();

@@ -4,6 +4,9 @@ use std::{fmt, str::FromStr};
 
 use super::host_port;
 
+/// The path under which the manual's recipes have a proxy pass pages on to an instance.
+const PROXY_PATH: &str = "/emnet/";
+
 /// A `ws://` or `wss://` URL without a query, in its normal form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WebSocketUrl {
@@ -20,6 +23,16 @@ pub struct WebSocketUrl {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("write a WebSocket URL like wss://chain.example/path, without user, query or fragment")]
 pub struct WebSocketUrlError;
+
+/// A page's URL has a path before the room's name. Ignoring that path would put `/ada/notes` and
+/// `/bob/notes` into one room.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the URL's path must be /ROOM or {PROXY_PATH}ROOM, and a room's name has no slash: write it like \
+     ada.notes. If the path is that of a proxy, end the URL with its slash, and name the room in \
+     the option `room`"
+)]
+pub struct RoomPathError;
 
 impl FromStr for WebSocketUrl {
     type Err = WebSocketUrlError;
@@ -50,9 +63,11 @@ impl WebSocketUrl {
         url.ok().filter(|url: &Self| url.is_secure || !is_secure)
     }
 
-    /// Removes the last segment of the path, which in a page's URL names the chain.
-    pub fn take_chain_name(&mut self) -> String {
-        self.path.split_off(self.path.rfind('/').map_or(0, |slash| slash + 1))
+    /// Removes the room's name from a page's URL. It is empty if the path ends in a slash.
+    pub fn take_chain_name(&mut self) -> Result<String, RoomPathError> {
+        let name = self.path.split_off(self.path.rfind('/').map_or(0, |slash| slash + 1));
+        let is_whole_name = name.is_empty() || ["/", PROXY_PATH].contains(&self.path.as_str());
+        is_whole_name.then_some(name).ok_or(RoomPathError)
     }
 
     /// Returns `host:port`.

@@ -225,11 +225,15 @@ export async function theRoomOptionIsCheckedAndNamesTheChain(url) {
     same([room, await failure(() => join(origin, { room }))], [room, "invalid"]);
   }
   same(await failure(() => join(`${origin}/ada`, { room: "notes" })), "invalid");
+  for (const path of ["/ada/notes", "/emnet/ada/notes"]) {
+    const error = await join(origin + path).then((node) => node.leave(), (error) => error);
+    same([path, error?.code, /the option `room`/.test(error?.message)], [path, "invalid", true]);
+  }
   const nodes = [];
   for (const [address, room, members] of [
     [origin, "ada.notes", 1],
     [origin, "bob.notes", 1],
-    [`${origin}/proxy/ada.notes`, undefined, 2],
+    [`${origin}/emnet/ada.notes`, undefined, 2],
     [`${origin}/proxy/`, "bob.notes", 2],
     [`emnet://${host}?udp=:3478`, "bob.notes", 3],
   ]) {

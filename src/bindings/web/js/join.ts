@@ -112,10 +112,7 @@ function resolve(url: string | URL): string {
   return (isPath ? new URL(text, location.href).href : text).replace(/^http(s?):/, "ws$1:");
 }
 
-/**
- * Returns the URL that names `room`, so that a tab has the same identity whichever way names it.
- * The engine takes only the last segment for the name, and so could not notice a slash in it.
- */
+/** Returns the URL that names `room`, so that a tab has the same identity whichever way names it. */
 function withRoom(url: string, room: string | undefined): string {
   if (room === undefined) return url;
   if (!/^([\w.-]{1,64}|[\w.-]{1,40}~\d+(~\d*)?)$/.test(room)) {
@@ -182,8 +179,9 @@ export async function join(
   checkOptions(options);
   checkSeats(options.seats);
   const graceMs = checkGrace(options.graceMs);
-  const urls = [url].flat().map((it) => withRoom(resolve(it), options.room));
-  const store = platform.identityStore(identityName(urls, options), options.identityFile);
+  const urls = [url].flat().map(resolve);
+  const roomUrls = urls.map((it) => withRoom(it, options.room));
+  const store = platform.identityStore(identityName(roomUrls, options), options.identityFile);
   const timeout = new AbortController();
   const limit = signal ?? timeout.signal;
   const parts = [platform.loadEngine(), platform.startThread(), claimIdentity(store, limit)] as const;

@@ -25,6 +25,7 @@ use self::{events::ReaderOrder, shell::Shell};
 #[serde(default, rename_all = "camelCase")]
 struct Options {
     urls: Vec<String>,
+    room: Option<String>,
     name: String,
     data: String,
     token: String,
@@ -56,6 +57,7 @@ impl Engine {
         std::panic::set_hook(Box::new(|panic| shell::log_error(&panic.to_string())));
         let options: Options = serde_json::from_str(options)?;
         let builder = options.seats.into_iter().fold(Node::builder(""), ChainBuilder::seats);
+        let builder = options.room.into_iter().fold(builder, ChainBuilder::room);
         let PageNode { node, inputs, task } = builder
             .quick_match(options.quick_match)
             .name(options.name)
