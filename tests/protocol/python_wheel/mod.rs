@@ -69,6 +69,12 @@ fn programs_exit_cleanly_with_threads_and_tasks_inside_calls() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn an_orderly_exit_delivers_the_last_messages_or_fails() {
+    run("test_orderly_exit");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn refusals_and_lasting_trouble_are_logged() {
     run("test_warnings");
 }

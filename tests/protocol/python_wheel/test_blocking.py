@@ -119,7 +119,7 @@ class Exit(WheelCase):
         self.assertEqual((await expect(first, Received)).data, b"last words")
         self.assertEqual((await expect(first, emnetchain.Down)).why, "it left")
 
-    async def test_the_exit_reports_a_loss_and_does_not_wait_for_a_service_that_is_down(self):
+    async def test_the_exit_reports_a_loss_and_fails_if_the_service_stays_down(self):
         process = await self.script(
             """
             import sys, emnetchain
@@ -129,5 +129,5 @@ class Exit(WheelCase):
             self.refusing_url(),
         )
         _, stderr = await bounded(process.communicate())
-        self.assertEqual(process.returncode, 0)
+        self.assertEqual(process.returncode, 1)
         self.assertIn(b"at exit", stderr)

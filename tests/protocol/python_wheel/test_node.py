@@ -299,5 +299,7 @@ class Errors(WheelCase):
         for call in (node.joined, node.linked):
             with self.assertRaisesRegex(ConnectionError, "ask the operator"):
                 await bounded(call())
-        self.assertEqual([event async for event in node][-1].code, "BAD_TOKEN")
+        self.assertEqual((await expect(node, emnetchain.Refused)).code, "BAD_TOKEN")
+        with self.assertRaisesRegex(ConnectionError, "ask the operator"):
+            await bounded(node.__anext__())
         self.assertRaises(ConnectionError, node.poll)

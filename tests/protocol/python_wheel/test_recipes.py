@@ -97,6 +97,7 @@ class Matchmaking(WheelCase):
 
     async def test_a_code_admits_a_friend_and_a_mistyped_code_is_noticed(self):
         line = await read_line((await self.script(self.private)).stdout)
+        self.assertRegex(line, r" [0-9a-f]{32}$")
         friend = await self.script(self.private, line.split()[-1])
         self.assertEqual(await read_line(friend.stdout), line)
         stranger = await self.script(self.private, "mistyped")

@@ -31,12 +31,19 @@ class Warnings(WheelCase):
         return f"127.0.0.1:{service.port}"
 
     async def test_a_refusal_is_logged_once(self):
+        process = await self.script(IDLES, await self.refusing_service())
+        line = await bounded(process.stderr.readline())
+        self.assertRegex(line, b"refused.*ask the operator.*BAD_TOKEN")
+        self.assertEqual(await bounded(process.communicate(b"end")), (b"", b""))
+
+    async def test_a_program_that_reads_or_sends_past_a_refusal_fails(self):
         url = await self.refusing_service()
-        for source in (READS, AWAITS, IDLES):
+        for source in (READS, AWAITS, READS.replace("for event in node: pass", "node.broadcast(b'x')")):
             process = await self.script(source, url)
-            line = await bounded(process.stderr.readline())
-            self.assertRegex(line, b"refused.*ask the operator.*BAD_TOKEN")
-            self.assertEqual(await bounded(process.communicate(b"end")), (b"", b""))
+            _, stderr = await bounded(process.communicate())
+            self.assertEqual(stderr.count(b"emnetchain: the service has refused"), 1)
+            self.assertRegex(stderr, b"Error: .*ask the operator" if "for event" in source else b"Error: ")
+            self.assertEqual(process.returncode, 1)
 
     async def test_trouble_is_logged_after_five_seconds(self):
         async def check(source):

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::{errors, operation::Operation};
 
-/// How long a node flushes when its program is in a hurry: after an exception, or at exit.
+/// How long a node flushes when its program is in a hurry, because of an exception.
 pub(crate) const HURRIED_LINGER: Duration = Duration::from_secs(2);
 
 /// How a program wants its node to end.

@@ -15,7 +15,10 @@ use emnetchain_client::client::{
 };
 use emnetchain_client::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
 use emnetchain_guest::ProcessLocal;
-use pyo3::{exceptions::PyValueError, prelude::*};
+use pyo3::{
+    exceptions::{PyRuntimeError, PyValueError},
+    prelude::*,
+};
 use tokio::sync::watch;
 
 use crate::{
@@ -33,7 +36,7 @@ use crate::{
 const LINGER: Duration = Duration::from_secs(15);
 
 /// A running node. Dropping it ends the node as [`Options::abandon_mode`] says.
-#[pyclass(frozen, weakref, module = "emnetchain._native")]
+#[pyclass(frozen, module = "emnetchain._native")]
 pub(crate) struct NodeHandle(ProcessLocal<NodeChannels>);
 
 struct NodeChannels {
@@ -303,9 +306,30 @@ impl NodeHandle {
         self.request(CloseRequest::chosen(detach))
     }
 
-    /// Starts to end a node whose program was interrupted, or is exiting.
+    /// Starts to end a node whose program is exiting in good order, or has dropped it.
+    fn release(&self) -> PyResult<()> {
+        self.request(CloseRequest { mode: self.shared()?.abandon_mode, is_hurried: false })
+    }
+
+    /// Starts to end a node whose program has failed or was interrupted.
     fn abandon(&self) -> PyResult<()> {
         self.request(CloseRequest::hurried(self.shared()?.abandon_mode))
+    }
+
+    /// Makes the process exit with code 1, which an `atexit` handler cannot do. Unlike `os._exit`,
+    /// it lets the interpreter finish first, and so flush the program's files.
+    #[staticmethod]
+    #[expect(unsafe_code, reason = "PyO3 has no safe form of `Py_AtExit`")]
+    fn fail_exit() -> PyResult<()> {
+        extern "C" fn exit() {
+            std::process::exit(1);
+        }
+        // SAFETY: this thread holds the GIL, `exit` calls no Python, and an extension module is
+        // never unloaded.
+        match unsafe { pyo3::ffi::Py_AtExit(Some(exit)) } {
+            0 => Ok(()),
+            _ => Err(PyRuntimeError::new_err("cannot set the exit code")),
+        }
     }
 
     /// Waits until the node has closed, and reports losses as `flush` does.

@@ -60,7 +60,10 @@ class Status:
 
 @dataclass(frozen=True)
 class Refused:
-    """The service has rejected this node permanently. This is the last event."""
+    """The service has rejected this node permanently. This is the last event.
+
+    Reading on raises `ConnectionError`, also in a loop over the events.
+    """
 
     code: str
     field: str

@@ -8,7 +8,7 @@ import signal
 import sys
 import threading
 import time
-import weakref
+from collections.abc import Callable
 
 from ._native import NodeHandle
 
@@ -41,14 +41,16 @@ def _start_without_signals(thread: threading.Thread) -> None:
 
 
 class Monitor:
-    """Watches one node, without keeping it alive.
+    """Watches one node until it is stopped.
 
     It polls from its own thread, because the Rust client never calls into Python, and the program
     itself may not call the node for a long time.
     """
 
     def __init__(self, handle: NodeHandle) -> None:
-        self._handle = weakref.ref(handle)
+        #: Called on the monitor's thread once the node has ended. It must stop the monitor.
+        self.on_end: Callable[[], None] | None = None
+        self._handle = handle
         self._stopped = threading.Event()
         self._has_logged_refusal = False
         self._thread = threading.Thread(target=self._run, name="emnetchain-monitor", daemon=True)
@@ -66,20 +68,17 @@ class Monitor:
     def _run(self) -> None:
         healthy_at, has_warned = time.monotonic(), False
         while not self._stopped.wait(_CHECK_INTERVAL):
-            handle = self._handle()
-            if handle is None or handle.has_ended():
+            if self._handle.has_ended():
                 self._log_refusal()
-                return
-            trouble = handle.status().trouble
-            del handle
-            if trouble is None:
+                if self.on_end:
+                    self.on_end()
+            elif (trouble := self._handle.status().trouble) is None:
                 healthy_at, has_warned = time.monotonic(), False
             elif not has_warned and time.monotonic() - healthy_at >= _LASTING_SECONDS:
                 has_warned = True
                 LOG.warning("emnetchain: still retrying: %s", trouble)
 
     def _log_refusal(self) -> None:
-        handle = self._handle()
-        if handle and (refusal := handle.refusal()) and not self._has_logged_refusal:
+        if (refusal := self._handle.refusal()) and not self._has_logged_refusal:
             self._has_logged_refusal = True
             LOG.warning("emnetchain: %s", refusal)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import sys
@@ -11,12 +12,19 @@ from typing import Union
 
 from ._errors import Crashed, DeliveryError
 from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
-from ._exit import note_closed, note_opened
+from ._exit import note_closed, note_opened, release
 from ._monitor import LOG
 from ._native import GRACE_MAX, SEATS_MAX, NodeHandle, Operation, Options
 from ._waiting import TimeSlice, block_on, complete
 
 Data = Union[bytes, bytearray, memoryview]
+
+
+def _is_cancelled_by_exit(error: BaseException | None) -> bool:
+    """Return whether `asyncio.run` is cancelling this task because another has called `sys.exit`."""
+    if not isinstance(error, asyncio.CancelledError):
+        return False
+    return isinstance(error.__context__, SystemExit) or _is_cancelled_by_exit(error.__context__)
 
 
 class _NodeBase:
@@ -195,18 +203,21 @@ class _NodeBase:
         note_closed(handle)
 
     @contextlib.contextmanager
-    def _exiting(self, error: object) -> Iterator[Operation[object]]:
+    def _exiting(self, error: BaseException | None) -> Iterator[Operation[object]]:
         """Leave at the end of a `with` block, and report any `DeliveryError`.
 
-        The error is only logged if it is expected, or if it would hide the block's own exception.
+        The error is only logged if it is expected, or if it would hide the block's own failure.
         """
-        if error is not None:
+        is_success = error is None or (isinstance(error, SystemExit) and error.code in (0, None))
+        if isinstance(error, (SystemExit, GeneratorExit)):
+            self._joined().release()
+        elif error is not None:
             self._joined().abandon()
         try:
             with self._closing(detach=False) as closed:
                 yield closed
         except DeliveryError as found:
-            if error is None and not found.is_expected:
+            if is_success and not found.is_expected:
                 raise
             LOG.warning("emnetchain: on leaving: %s", found)
 
@@ -228,25 +239,31 @@ class Node(_NodeBase):
     but a cancelled change of the room may still take effect. A change of the room that fails raises
     `RoomError`.
 
-    The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost.
+    The end of `async with` flushes and leaves, and raises `DeliveryError` if messages were lost. So
+    does `sys.exit(0)` inside the block. A loop over the events ends once the node has left, and
+    raises `ConnectionError` if it reads past `Refused`.
     """
 
     async def start(self) -> Node:
         """Start the node without `async with`, as in a notebook, and return it.
 
-        End it with `leave` or `detach`. Otherwise it ends when it is garbage-collected, or when the
-        interpreter exits.
+        End it with `leave` or `detach`. Otherwise it flushes and ends when it is garbage-collected,
+        or when the interpreter exits. If it then loses messages, it logs that, and the process
+        exits with code 1.
         """
         self._handle = await complete(self._join())
-        note_opened(self._handle)
+        note_opened(self, self._handle)
         return self
 
     async def __aenter__(self) -> Node:  # noqa: PYI034 (Python 3.9 lacks Self)
         return await self.start()
 
-    async def __aexit__(self, kind: object, *_: object) -> None:
-        if not self._joined().is_inherited():
-            with self._exiting(kind) as closed:
+    async def __aexit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
+        if _is_cancelled_by_exit(error):
+            # An error raised here could not change the exit code.
+            release(self._joined())
+        elif not self._joined().is_inherited():
+            with self._exiting(error) as closed:
                 await complete(closed)
 
     def __aiter__(self) -> AsyncIterator[NodeEvent]:
@@ -261,6 +278,8 @@ class Node(_NodeBase):
         except Crashed:
             raise
         except ConnectionError:
+            if handle.refusal():
+                raise
             raise StopAsyncIteration from None
 
     async def recv(self) -> NodeEvent:
@@ -398,15 +417,15 @@ class BlockingNode(_NodeBase):
     def start(self) -> BlockingNode:
         """Start the node without `with`, as in a GUI, and return it. See `Node.start`."""
         self._handle = block_on(self._join())
-        note_opened(self._handle)
+        note_opened(self, self._handle)
         return self
 
     def __enter__(self) -> BlockingNode:  # noqa: PYI034 (Python 3.9 lacks Self)
         return self.start()
 
-    def __exit__(self, kind: object, *_: object) -> None:
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> None:
         if not self._joined().is_inherited():
-            with self._exiting(kind) as closed:
+            with self._exiting(error) as closed:
                 block_on(closed)
 
     def __iter__(self) -> Iterator[NodeEvent]:
@@ -419,6 +438,8 @@ class BlockingNode(_NodeBase):
         except Crashed:
             raise
         except ConnectionError:
+            if handle.refusal():
+                raise
             raise StopIteration from None
 
     def recv(self, timeout: float | None = None) -> NodeEvent | None:
