@@ -311,6 +311,48 @@ describe("await using", () => {
   });
 });
 
+describe("process.exit", () => {
+  const SEND = `
+    const node = await join(url, patiently);
+    await node.linked();
+    for (let count = 0; count < 200; count++) await node.broadcast(new Uint8Array(2000));`;
+
+  for (const ending of ["process.exit(0)", "void node.leave(); process.exit()"]) {
+    test(`${ending} delivers the last messages, and leaves`, PATIENTLY, async (t) => {
+      const url = newRoom();
+      const peer = await joinDirectly(t, url);
+      const left = new Promise<NodeEventMap["left"]>((resolve) => peer.addEventListener("left", resolve));
+      let received = 0;
+      peer.addEventListener("message", () => received++);
+      assert.equal((await run(url, {}, `${SEND} ${ending}`)).stderr, "");
+      assert.equal((await left).why, "left");
+      await t.waitFor(() => assert.equal(received, 200), { timeout: TIMEOUT_MS / 2 });
+    });
+  }
+
+  const losses = {
+    "a message is lost": `await node.sendTo(other.id, "unwanted")`,
+    "a flush that nobody awaits has taken the error": `await node.sendTo(other.id, "unwanted"); void node.flush()`,
+    "a Blob is unread": `void node.broadcast(new Blob(["late"]))`,
+  };
+  for (const [name, send] of Object.entries(losses)) {
+    test(`it fails if ${name}`, PATIENTLY, async (t) => {
+      const url = newRoom();
+      const other = await join(url, { receive: false, signal: AbortSignal.timeout(TIMEOUT_MS) });
+      t.after(() => other.leave());
+      const code = `const [node, other] = [await join(url, patiently), { id: "${other.id}" }]; await node.linked(); ${send}; process.exit(0)`;
+      await assert.rejects(run(url, {}, code), { code: 1, stderr: /emnetchain: at exit/ });
+    });
+  }
+
+  test("it keeps the exit code, and the identity in a file", PATIENTLY, async () => {
+    const url = newRoom();
+    const start = `console.log((await join(url, { ...patiently, identityFile: "${directory.path}/exit.id" })).id);`;
+    const { stdout } = await run(url, {}, `${start} process.exit()`);
+    await assert.rejects(run(url, {}, `${start} process.exit(3)`), { code: 3, stdout });
+  });
+});
+
 test("console.log shows the fields of a node, its state and its events", PATIENTLY, async (t) => {
   const url = newRoom();
   const [ada, bob] = [await joinDirectly(t, url), await joinDirectly(t, url)];

@@ -32,6 +32,7 @@ export class WorkerConnection {
         this.#ended = { code: "failed", message: `the node has crashed: ${cause}` };
         this.end(this.#ended);
       },
+      () => this.#backlog !== undefined,
     );
   }
 

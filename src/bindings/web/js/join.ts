@@ -184,7 +184,8 @@ export async function join(
   const store = platform.identityStore(identityName(roomUrls, options), options.identityFile);
   const timeout = new AbortController();
   const limit = signal ?? timeout.signal;
-  const parts = [platform.loadEngine(), platform.startThread(), claimIdentity(store, limit)] as const;
+  const isResumable = options.identityFile !== undefined;
+  const parts = [platform.loadEngine(), platform.startThread(isResumable), claimIdentity(store, limit)] as const;
   const [engine, thread, lease] = parts;
   const ready = unlessAborted(Promise.all(parts), limit);
   let timer;

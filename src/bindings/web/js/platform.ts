@@ -5,7 +5,8 @@ import type { EngineCode, ToPage, ToWorker } from "./messages.js";
 
 /** A thread that runs worker.ts. */
 export interface EngineThread {
-  listen(receive: (message: ToPage) => void, fail: (cause: string) => void): void;
+  /** `hasBacklog` returns whether calls are waiting to be posted. */
+  listen(receive: (message: ToPage) => void, fail: (cause: string) => void, hasBacklog: () => boolean): void;
   post(message: ToWorker, transfer: Transferable[]): void;
   stop(): void;
   /** Returns why the latest WebSocket could not be opened. A browser does not tell. */
@@ -15,7 +16,8 @@ export interface EngineThread {
 export interface Platform {
   /** All joins share one download, which goes on when they give up. */
   loadEngine(): Promise<EngineCode>;
-  startThread(): Promise<EngineThread>;
+  /** `isResumable` if a later process can resume the node's identity. */
+  startThread(isResumable: boolean): Promise<EngineThread>;
   /** `name` stands for the URLs, and `file` is the option `identityFile`. */
   identityStore(name: string, file: string | undefined): IdentityStore;
   /** Returns what may keep this platform from reaching a service that runs. */

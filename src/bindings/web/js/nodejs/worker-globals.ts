@@ -10,8 +10,17 @@ import { openPlainSocket, type PlainSocket } from "./websocket.js";
 /** A calling thread that takes longer to report its settings is blocked, and its last ones apply. */
 const SETTINGS_WAIT_MS = 250;
 
+/** What the calling thread passes to the worker. exit.ts explains `port` and `hasExited`. */
+export interface WorkerData {
+  settings: Settings;
+  port: MessagePort;
+  hasExited: Int32Array;
+}
+
 const parent = parentPort as MessagePort;
-let latestSettings = workerData as Settings;
+const { settings, port: caller, hasExited } = workerData as WorkerData;
+let latestSettings = settings;
+process.on("exit", () => Atomics.store(hasExited, 0, 1));
 
 /** A WebSocket that connects as one of the calling thread does. ../sockets.ts uses only these members. */
 class CallerLikeSocket {
@@ -36,7 +45,7 @@ class CallerLikeSocket {
     this.url = url.href;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1.on("message", (message: FromCaller) => this.#handle(message));
-    parent.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
+    caller.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
     this.#settingsTimer = setTimeout(() => this.#dial(), SETTINGS_WAIT_MS);
   }
 
@@ -100,6 +109,8 @@ class CallerLikeSocket {
 
 Object.assign(globalThis, {
   WebSocket: CallerLikeSocket,
-  postMessage: (message: unknown, { transfer }: { transfer: Transferable[] }) => parent.postMessage(message, transfer),
+  // The calling thread awaits "loaded" on the worker itself, which also reports a failed start.
+  postMessage: (message: unknown, { transfer }: { transfer: Transferable[] }) =>
+    (message === "loaded" ? parent : caller).postMessage(message, transfer),
   addEventListener: parent.addEventListener.bind(parent),
 });
