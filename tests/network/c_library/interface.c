@@ -97,6 +97,14 @@ static void a_slow_member_fills_only_its_own_buffer(void) {
     emnet_call_free(slow_flush);
 }
 
+static void a_freed_node_delivers_its_last_words(void) {
+    join_two();
+    OK(emnet_broadcast(ada, large, 200000, 0));
+    emnet_node_free(ada);
+    ada = NULL;
+    CHECK(expect(bob, EMNET_EVENT_MESSAGE)->bytes.size == 200000);
+}
+
 static void the_host_runs_its_room(void) {
     set(EMNET_OPTION_WATCH_ROOM, 1);
     set_text(EMNET_OPTION_DATA, "new");
@@ -368,6 +376,7 @@ int main(int argc, char **argv) {
     CASE(the_host_runs_its_room);
     CASE(getters_follow_the_events_that_were_taken);
     CASE(tokens_admit);
+    CASE(a_freed_node_delivers_its_last_words);
     CASE(a_secret_file_keeps_the_id_until_the_node_leaves);
     CASE(a_frozen_host_is_away_and_back);
     CASE(nothing_waits_for_a_service_that_is_down);

@@ -25,6 +25,9 @@ const LINGER: Duration = Duration::from_secs(15);
 /// How long a freed node may take to tell the service and its neighbours.
 const FREE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The part of that time for which it flushes, unless the program has cut its own leaving short.
+const FREE_LINGER: Duration = Duration::from_secs(1);
+
 /// A call of the program, which stores its own answer.
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
@@ -36,7 +39,8 @@ pub(crate) struct NodeLife {
     started: SetOnce<Result<NodeSender, Failure>>,
     closing: SetOnce<CloseMode>,
     ended: SetOnce<Ending>,
-    freed: SetOnce<()>,
+    /// Holds how long the node may still flush.
+    freed: SetOnce<Duration>,
 }
 
 impl NodeLife {
@@ -92,7 +96,7 @@ impl NodeLife {
         let (first_flush, linger) = loop {
             tokio::select! {
                 biased;
-                () = self.until_freed() => break (Ok(()), Duration::ZERO),
+                linger = self.freed.wait() => break (Ok(()), *linger),
                 flushed = &mut flush => break (flushed, LINGER),
                 // Two nodes that leave together would otherwise wait for each other to read.
                 Some(event) = node.next() => discard(event),
@@ -178,7 +182,8 @@ impl NodeThread {
 
 impl Drop for NodeThread {
     fn drop(&mut self) {
-        let _ = self.life.freed.set(());
+        let is_running = self.life.check_running().is_ok();
+        let _ = self.life.freed.set(if is_running { FREE_LINGER } else { Duration::ZERO });
         self.life.close(self.default_mode);
         if let Some(thread) = self.thread.take() {
             // The thread catches its own panics.

@@ -217,10 +217,11 @@ fn close(
 
 /// Frees a node, with its thread and sockets. NULL is ignored.
 ///
-/// Once leaving has finished, it does not wait for the network. A node that is still running drops
-/// its undelivered messages and leaves, or detaches if it has a secret file. That usually takes a
-/// round trip and 0.1 seconds, and at most about 2 seconds. In a child of fork(), freeing an
-/// inherited node returns at once, and does not affect the parent.
+/// Once leaving has finished, it does not wait for the network. A node that is still running
+/// flushes for up to one second, drops the remaining messages without a report, and leaves, or
+/// detaches if it has a secret file. That usually takes a round trip and 0.1 seconds, and at most
+/// about 2 seconds. In a child of fork(), freeing an inherited node returns at once, and does not
+/// affect the parent.
 ///
 /// Ownership: takes the node; its events and calls stay valid until you free them. Threads: no
 /// other thread may be using the node.
