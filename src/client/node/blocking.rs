@@ -10,8 +10,9 @@ use tokio::{
 
 use super::{DeliveryError, Node, NodeSender};
 use crate::{
-    base::ids::MemberId,
+    base::{ids::MemberId, log},
     client::{
+        core::CloseMode,
         event::Status,
         link_stats::LinkStats,
         members::{Host, Member, MembersError},
@@ -23,7 +24,8 @@ use crate::{
 /// A [`Node`] that runs on a thread of its own, for game loops and scripts. Created by
 /// [`ChainBuilder::join_blocking`](crate::client::ChainBuilder::join_blocking).
 ///
-/// Call [`Self::leave`] before `main` returns, or the last messages are lost.
+/// Dropping it blocks until it has flushed and left, as [`Self::leave`] does, but can only log a
+/// loss. During a panic, or inside an async runtime, it leaves in the background instead.
 ///
 /// # Panics
 /// The blocking methods panic if they are called inside an async runtime.
@@ -201,16 +203,30 @@ impl BlockingNode {
     ///
     /// # Errors
     /// The errors of [`Self::flush`].
-    pub fn leave(self) -> Result<(), DeliveryError> {
-        self.runtime.block_on(self.node.leave())
+    pub fn leave(mut self) -> Result<(), DeliveryError> {
+        self.runtime.block_on(self.node.end(CloseMode::Leave))
     }
 
     /// The blocking form of [`Node::detach`].
     ///
     /// # Errors
     /// The errors of [`Self::flush`].
-    pub fn detach(self) -> Result<(), DeliveryError> {
-        self.runtime.block_on(self.node.detach())
+    pub fn detach(mut self) -> Result<(), DeliveryError> {
+        self.runtime.block_on(self.node.end(CloseMode::Detach))
+    }
+}
+
+/// The process may exit as soon as the node is dropped, so leaving in the background is not enough.
+impl Drop for BlockingNode {
+    fn drop(&mut self) {
+        let may_block = Handle::try_current().is_err_and(|error| error.is_missing_context());
+        if self.node.close.is_some()
+            && may_block
+            && !std::thread::panicking()
+            && let Err(error) = self.runtime.block_on(self.node.end(CloseMode::Leave))
+        {
+            log::warn!(%error, "a dropped node has left without delivering everything");
+        }
     }
 }
 

@@ -114,7 +114,7 @@ impl Node {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn leave(self) -> Result<(), DeliveryError> {
+    pub async fn leave(mut self) -> Result<(), DeliveryError> {
         self.end(CloseMode::Leave).await
     }
 
@@ -124,7 +124,7 @@ impl Node {
     ///
     /// # Errors
     /// The errors of [`NodeSender::flush`].
-    pub async fn detach(self) -> Result<(), DeliveryError> {
+    pub async fn detach(mut self) -> Result<(), DeliveryError> {
         self.end(CloseMode::Detach).await
     }
 
@@ -139,7 +139,7 @@ impl Node {
         }
     }
 
-    async fn end(mut self, mode: CloseMode) -> Result<(), DeliveryError> {
+    async fn end(&mut self, mode: CloseMode) -> Result<(), DeliveryError> {
         // Flush before closing: `close` gives up after a fixed time, whereas a flush continues for
         // as long as it makes progress.
         let sender = self.sender();

@@ -356,6 +356,17 @@ fn blocking_nodes_need_no_async_runtime() {
 }
 
 #[test]
+fn dropping_a_blocking_node_waits_for_its_messages() {
+    let stage = Stage::new();
+    let [mut a, b] = [(); 2].map(|()| client::Node::builder(&stage.url).join_blocking().unwrap());
+    assert!(a.linked(PATIENCE) && b.linked(PATIENCE));
+    b.broadcast(vec![0; 1 << 20]).unwrap();
+    drop(b);
+    let mut queued = std::iter::from_fn(|| a.try_next());
+    assert!(queued.any(|event| matches!(event, NodeEvent::Message { .. })));
+}
+
+#[test]
 fn long_lines_and_tabs_arrive_unchanged() {
     let stage = Stage::new();
     let [text, json] = [&[][..], &["--json"]].map(|flags| Node::command(&stage.url, flags));
