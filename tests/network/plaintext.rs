@@ -49,6 +49,10 @@ impl Rig {
         net.name(&[SERVER]);
         let route = Command::new("ip").args(["route", "add", PRIVATE, "via", PUBLIC]).finish();
         assert!(route.status.success());
+        let hosts = dir.path().join("hosts").display().to_string();
+        let script =
+            format!("echo {PRIVATE} inside.test >{hosts}; mount --bind {hosts} /etc/hosts");
+        net.host(CLIENT).shell(&script);
         let token = sign(json!({"chain": "blue", "sub": "ada"}));
         let tls = self_signed(["chain.test".to_owned()]);
         let (cert, key) = (tls.cert.pem(), tls.signing_key.serialize_pem());
@@ -128,7 +132,7 @@ fn commands_send_no_token_to_a_public_address() {
     rig.node("emnets://chain.test/blue --ca cert", None).wait_joined().unwrap();
     assert!(!capture.contains(&rig.token) && !capture.contains(ADMIN_TOKEN));
 
-    for (host, query) in [(PRIVATE, ""), ("chain.test", "?insecure")] {
+    for (host, query) in [(PRIVATE, ""), ("inside.test", ""), ("chain.test", "?insecure")] {
         rig.node(&format!("{host}/blue{query}"), None).wait_joined().unwrap();
         let doctor = format!("doctor {host}/blue{query} --join --access-token-file jwt");
         rig.run(&doctor).expect("ready, joined in");
@@ -235,7 +239,12 @@ fn javascript_sends_no_token_to_a_public_address() {
     let (project, rig) = (Project::new(""), Rig::new());
     let call = format!("({JAVASCRIPT})('{}')", rig.token);
     let expected = "needs_tls true,invalid true,invalid true,ok,ok";
-    let program = format!("import {{ join }} from 'emnetchain'; console.log(await {call});");
+    // Unlike a page, Node.js can find out that a name is private.
+    let program = format!(
+        "import {{ join }} from 'emnetchain'; console.log(await {call});
+         await (await join('ws://inside.test:8081/blue', {{ accessToken: '{}' }})).leave();",
+        rig.token
+    );
     project.write("bot.js", &program);
     assert_eq!(project.start(rig.client(), "node bot.js").succeed().output().trim(), expected);
     let browser = Browser::start(rig.client());

@@ -62,6 +62,8 @@ pub(super) struct InstanceDirectory {
     advertised: Vec<WebSocketUrl>,
     /// Whether the given URLs have `?insecure`, which also covers the advertised ones.
     is_insecure: bool,
+    /// Pairs of a host name and one of its IP addresses. Only Node.js can look them up.
+    pub(super) addresses: Vec<(String, String)>,
     /// The one that has last sent HELLO.
     current: Option<WebSocketUrl>,
     seen: Option<IpAddr>,
@@ -91,14 +93,20 @@ impl InstanceDirectory {
 
     /// Checks that at least one of the given URLs may get a token.
     pub(super) fn check_token(&self) -> Result<(), NeedsTls> {
-        if self.given.iter().any(|url| self.may_send_token(url)) {
-            return Ok(());
-        }
-        PlaintextSecret::PAGE_TOKEN.check(&self.given[0].host)
+        let is_allowed = self.given.iter().any(|url| self.check_token_for(url).is_ok());
+        if is_allowed { Ok(()) } else { self.check_token_for(&self.given[0]) }
     }
 
-    fn may_send_token(&self, to: &WebSocketUrl) -> bool {
-        to.is_secure || self.is_insecure || PlaintextSecret::PAGE_TOKEN.check(&to.host).is_ok()
+    fn check_token_for(&self, to: &WebSocketUrl) -> Result<(), NeedsTls> {
+        if to.is_secure || self.is_insecure {
+            return Ok(());
+        }
+        let mut known = self.addresses.iter().filter(|(host, _)| *host == to.host).peekable();
+        if known.peek().is_none() {
+            return PlaintextSecret::PAGE_TOKEN.check(&to.host);
+        }
+        // The WebSocket may choose any of them.
+        known.try_for_each(|(_, ip)| PlaintextSecret::PAGE_TOKEN.check(ip))
     }
 
     /// Takes the addresses in a message from the instance at `from`. Returns whether it has any.
@@ -131,7 +139,7 @@ impl InstanceDirectory {
     /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
     pub(super) fn candidates(&self, tried: &[SocketAddr], has_token: bool) -> Vec<WebSocketUrl> {
         let all = self.given.iter().chain(&self.advertised);
-        let urls = distinct(all.filter(|url| !has_token || self.may_send_token(url)));
+        let urls = distinct(all.filter(|url| !has_token || self.check_token_for(url).is_ok()));
         let mut urls = Vec::from_iter(urls.into_iter().map(|url| {
             let last_tried = tried.iter().position(|at| *at == address_of(&url));
             ((last_tried, !self.given.contains(&url), getrandom::u32().ok()), url)
@@ -253,6 +261,19 @@ mod tests {
             assert_eq!(directory(urls).unwrap().0.check_token().is_ok(), is_allowed, "{urls:?}");
         }
         assert!(matches!(directory(&["ws://a?insecure", "ws://b"]), Err(PageUrlError::Insecure)));
+    }
+
+    #[test]
+    fn a_name_with_known_addresses_is_private_if_all_of_them_are() {
+        for (host, ips, is_allowed) in [
+            ("a.example", ["10.0.0.1", "fd00::1"], true),
+            ("a.example", ["10.0.0.1", "2001:db8::1"], false),
+            ("a", ["192.0.2.1", "192.0.2.2"], false),
+        ] {
+            let (mut directory, _) = directory(&[&format!("ws://{host}")]).unwrap();
+            directory.addresses = ips.map(|ip| (host.to_owned(), ip.to_owned())).into();
+            assert_eq!(directory.check_token().is_ok(), is_allowed, "{host} at {ips:?}");
+        }
     }
 
     #[test]

@@ -55,17 +55,20 @@ pub struct PageNode<Task> {
 
 impl ChainBuilder {
     /// Joins by any of the `urls` in place of the builder's URL. `identity` must be
-    /// random: its first 16 bytes are the node's secret, and the others make its key.
+    /// random: its first 16 bytes are the node's secret, and the others make its key. `addresses`
+    /// pairs host names with their IP addresses, as far as the platform can look them up.
     ///
     /// # Errors
     /// If the URLs or the options are invalid, or a token would cross a public network without TLS.
     pub fn join_from_page<Io: PageIo>(
         self,
         urls: &[String],
+        addresses: Vec<(String, String)>,
         identity: &[u8; 48],
         io: Io,
     ) -> Result<PageNode<impl Future<Output = ()> + use<Io>>, PageJoinError> {
-        let (directory, service) = InstanceDirectory::new(urls, self.room.as_deref())?;
+        let (mut directory, service) = InstanceDirectory::new(urls, self.room.as_deref())?;
+        directory.addresses = addresses;
         let service = self.with_seats(service).map_err(JoinFailed::from)?;
         let may_send_token = match directory.check_token() {
             Err(refusal) if self.has_token() => return Err(JoinFailed::needs_tls(refusal).into()),

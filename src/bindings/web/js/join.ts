@@ -188,12 +188,14 @@ export async function join(
   const parts = [platform.loadEngine(), platform.startThread(isResumable), claimIdentity(store, limit)] as const;
   const [engine, thread, lease] = parts;
   const ready = unlessAborted(Promise.all(parts), limit);
+  const lookup = platform.lookUp?.(urls) ?? Promise.resolve([]);
   let timer;
   try {
     // The timeout is for the service, which is to blame for neither of these.
     await Promise.race([ready, Promise.all([engine, predecessorEnded(store)])]);
     timer = setTimeout(() => timeout.abort(new EMNetChainError(unavailable(urls))), JOIN_TIMEOUT_MS);
-    const node = await enter(await ready, { ...options, urls, graceMs }, limit);
+    const [started, addresses] = await Promise.all([ready, unlessAborted(lookup, limit)]);
+    const node = await enter(started, { ...options, urls, addresses, graceMs }, limit);
     // A listener lets the events pass.
     if (options.receive === false) node.addEventListener("close", () => undefined);
     return node;

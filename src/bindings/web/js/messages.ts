@@ -5,10 +5,12 @@ import type { Bytes } from "./payload.js";
 
 export type EngineCode = WebAssembly.Module | ArrayBuffer;
 
+export type HostAddress = [host: string, ip: string];
+
 export interface JoinRequest {
   engine: EngineCode;
   /** `Options` in ../src/lib.rs. */
-  options: { urls: string[]; graceMs: number };
+  options: { urls: string[]; addresses: HostAddress[]; graceMs: number };
   identity: Uint8Array;
 }
 

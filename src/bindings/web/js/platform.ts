@@ -1,7 +1,7 @@
 // What differs between a browser and Node.js. Each has a bundle, with its own "#platform".
 
 import type { IdentityStore } from "./identity.js";
-import type { EngineCode, ToPage, ToWorker } from "./messages.js";
+import type { EngineCode, HostAddress, ToPage, ToWorker } from "./messages.js";
 
 /** A thread that runs worker.ts. */
 export interface EngineThread {
@@ -20,6 +20,8 @@ export interface Platform {
   startThread(isResumable: boolean): Promise<EngineThread>;
   /** `name` stands for the URLs, and `file` is the option `identityFile`. */
   identityStore(name: string, file: string | undefined): IdentityStore;
+  /** Returns the addresses of the URLs' hosts, which decide whether a token needs TLS. It never rejects. */
+  lookUp?(urls: string[]): Promise<HostAddress[]>;
   /** Returns what may keep this platform from reaching a service that runs. */
   obstacle?(urls: string[]): string | undefined;
 }

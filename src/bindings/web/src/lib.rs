@@ -25,6 +25,7 @@ use self::{events::ReaderOrder, shell::Shell};
 #[serde(default, rename_all = "camelCase")]
 struct Options {
     urls: Vec<String>,
+    addresses: Vec<(String, String)>,
     room: Option<String>,
     name: String,
     data: String,
@@ -70,7 +71,12 @@ impl Engine {
             .watch_away(options.watch_away)
             .watch_room(true)
             .watch_delivery(true)
-            .join_from_page(&options.urls, identity.try_into()?, shell.clone())?;
+            .join_from_page(
+                &options.urls,
+                options.addresses,
+                identity.try_into()?,
+                shell.clone(),
+            )?;
         let (sender, (orders, ordered)) = (node.sender(), mpsc::unbounded_channel());
         spawn_local(task);
         spawn_local(events::forward(node, ordered, shell.clone()));

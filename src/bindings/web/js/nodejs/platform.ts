@@ -9,6 +9,7 @@ import { describe } from "../error.js";
 import type { ToPage, ToWorker } from "../messages.js";
 import type { EngineThread, Platform } from "../platform.js";
 import { shared } from "../waiting.js";
+import { lookUp } from "./addresses.js";
 import { type DialRequest, serveDial } from "./dials.js";
 import { EXIT_CALL, flushAtExit } from "./exit.js";
 import { readSettings } from "./settings.js";
@@ -51,5 +52,6 @@ async function startThread(isResumable: boolean): Promise<EngineThread> {
 export const platform: Platform = {
   loadEngine: shared(async () => WebAssembly.compile(await embeddedEngine())),
   startThread,
+  lookUp,
   identityStore: (name, file) => (file === undefined ? memoryStore(name) : fileStore(resolve(file))),
 };
