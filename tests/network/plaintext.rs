@@ -219,8 +219,10 @@ fn python_sends_no_token_to_a_public_address() {
 
 /// Returns what becomes of each use of a token.
 const JAVASCRIPT: &str = r#"async (accessToken) => {
-    const why = (error) => `${error.code} ${/not sent without TLS.*wss:.*insecure/.test(error.message)}`;
-    const outcome = (url, options) => join(url, options).then((node) => node.leave().then(() => "ok"), why);
+    const advice = /not sent without TLS.*wss:.*insecure/;
+    const why = (error) => `${error.code} ${advice.test(error.message)}`;
+    const leave = (node) => node.leave().then(() => "ok");
+    const outcome = (url, options) => join(url, options).then(leave, why);
     const node = await join("ws://chain.test:8081/blue");
     const later = await node.setAccessToken(accessToken).catch(why);
     await node.leave();

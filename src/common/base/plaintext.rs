@@ -49,7 +49,7 @@ impl PlaintextSecret {
         if is_private_host(&host) { Ok(()) } else { Err(NeedsTls { secret: self, host }) }
     }
 
-    /// Checks that at least one of these alternatives may get the secret. The error names the first.
+    /// Checks that at least one of these hosts may get the secret. The error names the first.
     pub fn check_any(self, hosts: impl IntoIterator<Item: ToString>) -> Result<(), NeedsTls> {
         let verdicts = hosts.into_iter().map(|host| self.check(host));
         verdicts.reduce(|first, next| next.or(first)).unwrap_or(Ok(()))

@@ -28,9 +28,9 @@ pub struct WebSocketUrlError;
 /// `/bob/notes` into one room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the URL's path must be /ROOM or {PROXY_PATH}ROOM, and a room's name has no slash: write it like \
-     ada.notes. If the path is that of a proxy, end the URL with its slash, and name the room in \
-     the option `room`"
+    "the URL's path must be /ROOM or {PROXY_PATH}ROOM, and a room's name has no slash: write it \
+     like ada.notes. If the path is that of a proxy, end the URL with its slash, and name the room \
+     in the option `room`"
 )]
 pub struct RoomPathError;
 

@@ -161,9 +161,11 @@ static void getters_follow_the_events_that_were_taken(void) {
 
 static void tokens_admit(void) {
     set_text(EMNET_OPTION_ACCESS_TOKEN, "a.b.c");
-    /* The public address of this host in the test network. */
-    FAILS(emnet_join("emnet://198.18.1.2", options, &ada), EMNET_INVALID, "not sent without TLS");
+    /* This site's public address in the test network. Nothing listens there. */
+    start(&ada, "emnet://198.18.1.2");
+    CHECK(expect(ada, EMNET_EVENT_ENDED)->result == EMNET_INVALID && strstr(event->text, "not sent without TLS"));
     start(&ada, "emnet://198.18.1.2?insecure");
+    OK(FINISH(emnet_set_access_token(ada, "a.b.c", &call)));
     start(&ada, URL);
     CHECK(strcmp(expect(ada, EMNET_EVENT_ENDED)->code, "BAD_ACCESS_TOKEN") == 0);
     set_text(EMNET_OPTION_ACCESS_TOKEN, getenv("ACCESS_TOKEN"));
