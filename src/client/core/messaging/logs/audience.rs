@@ -86,6 +86,11 @@ impl Audience {
         self.was_deserted[part]
     }
 
+    /// Returns until when a member may still be there, or return, although none is present.
+    pub(super) fn company_until(&self) -> LocalTime {
+        self.owed_until.unwrap_or(LocalTime::MIN)
+    }
+
     /// Returns who may be owed a message of this date, according to the service's latest answer.
     /// [`Self::try_confirm`] tells whether that answer is recent enough.
     pub(super) fn claimants(&self, date: LocalTime, view: &NodeView) -> Claimants {

@@ -2,8 +2,8 @@
 //!
 //! A gap normally comes from a hole in a log, which takes a neighbour that knows the log. If all
 //! such members have ended while this node was away, only their farewells show what it has missed.
-//! A farewell does not say whether a member that stays has the message too. So the node first
-//! gives the chain time to bring it.
+//! A farewell does not say whether another member has the message too, perhaps an absent member. So
+//! the node first gives the chain time to bring it.
 //!
 //! # Invariants
 //!
@@ -39,9 +39,11 @@ struct AwaitedMessage {
     /// Whether it is a forgotten message from this node's absence. A member that has joined since
     /// can supply it, but not the earlier forgotten messages.
     needs_witness: bool,
+    date: LocalTime,
     told_at: LocalTime,
     /// When the message last seemed to be on its way.
     expected_at: LocalTime,
+    due_at: LocalTime,
 }
 
 /// The messages in farewells that are neither here nor reported as a gap.
@@ -61,7 +63,7 @@ impl FarewellWatch {
     }
 
     pub(super) fn deadline(&self) -> Option<LocalTime> {
-        self.awaited.iter().map(|it| it.expected_at + LINK_DELIVERY_TIMEOUT).min()
+        self.awaited.iter().map(|it| it.due_at).min()
     }
 
     /// Notes a period in which this node was paused, or had no neighbour.
@@ -102,7 +104,7 @@ impl FarewellWatch {
 
     fn add(
         &mut self,
-        &HeldMessage { log, count, .. }: &HeldMessage,
+        &HeldMessage { log, count, age_ms, .. }: &HeldMessage,
         sender: Option<MemberId>,
         needs_witness: bool,
         now: LocalTime,
@@ -111,9 +113,16 @@ impl FarewellWatch {
         let is_covered =
             |it: &AwaitedMessage| it.log == log && it.sender == sender && count <= it.count;
         if !self.awaited.iter().any(is_covered) {
-            let (told_at, expected_at) = (now, now);
-            let new = AwaitedMessage { log, count, sender, needs_witness, told_at, expected_at };
-            self.awaited.push(new);
+            self.awaited.push(AwaitedMessage {
+                log,
+                count,
+                sender,
+                needs_witness,
+                date: now.minus_millis(age_ms),
+                told_at: now,
+                expected_at: now,
+                due_at: now,
+            });
         }
     }
 
@@ -132,9 +141,11 @@ impl FarewellWatch {
 
     /// Drops the messages that have come, and reports those that can no longer be expected.
     /// `has_witness` says whether the node has linked since a time, with a member that is older.
+    /// `company_until` is until when a node that is alone expects an absent member to return.
     pub(super) fn settle(
         &mut self,
         has_witness: impl Fn(LocalTime) -> bool,
+        company_until: LocalTime,
         receiver: &mut LogReceiver,
         store: &mut MessageStore,
         view: &NodeView,
@@ -155,7 +166,12 @@ impl FarewellWatch {
             if !is_read || !is_whole && view.now < it.told_at + HISTORY_TIME {
                 it.expected_at = view.now;
             }
-            let is_due = is_alone && is_read || it.expected_at + LINK_DELIVERY_TIMEOUT <= view.now;
+            let evicted_at = it.date + HISTORY_TIME;
+            it.due_at = match is_alone && is_read {
+                true => evicted_at.min(company_until),
+                false => evicted_at.max(it.expected_at + LINK_DELIVERY_TIMEOUT),
+            };
+            let is_due = it.due_at <= view.now;
             match it.sender {
                 _ if !is_due => {}
                 Some(sender) => receiver.report_gone(it.log, sender, have..it.count, store, view),

@@ -718,7 +718,8 @@ impl ChainLogs {
     fn settle_farewells(&mut self) {
         self.apply(|logs, view| {
             let has_witness = |time| logs.exchanges.iter().any(|it| it.has_witness_of(time));
-            logs.farewells.settle(has_witness, &mut logs.receiver, &mut logs.store, view);
+            let until = logs.audience.company_until();
+            logs.farewells.settle(has_witness, until, &mut logs.receiver, &mut logs.store, view);
         });
         // A node that is alone need not wait for the chain.
         if self.farewells.is_waiting() {

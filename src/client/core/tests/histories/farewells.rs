@@ -17,7 +17,7 @@ fn play(mode: Mode, members: &str, steps: &str) -> Record {
     let start =
         |(member, index): (char, u32)| format!("{} {member} start;", f64::from(index) / 10.);
     let starts = String::from_iter(members.chars().zip(0..).map(start));
-    let script = Script::parse(&format!("{starts}{steps}; 90 a flush"));
+    let script = Script::parse(&format!("{starts}{steps}; 100 a flush"));
     expect_kept(&Script { mode, ..script }).record
 }
 
@@ -45,7 +45,7 @@ fn expect_gaps(members: &str, steps: &str, senders: &str) {
 const DESERTED: &str = "2 a pause 8; 2.1 b send all 40000; 2.1 b flush; 2.1 b leave";
 
 #[test]
-fn a_frozen_member_gets_a_gap_at_once_if_the_only_sender_has_left() {
+fn a_frozen_member_gets_a_gap_on_waking_if_the_only_sender_has_left() {
     let record = play(Mode::Default, "ab", DESERTED);
     assert_eq!(gaps(&record), "b");
     let (at, _) = record.lives[0].seen.iter().find(|it| matches!(it.1, Seen::Gap(_))).unwrap();
@@ -90,6 +90,7 @@ fn no_gap_follows_a_message_that_the_member_has_or_is_not_owed() {
         ("ab", "1 b send all 20; 1 b leave"),
         ("abc", "2 a pause 12; 3 b send all 20; 3 b leave"),
         ("abc", "2 a pause 12; 3 b send c 20; 3 c send b 20; 8 b leave; 8 c leave"),
+        ("abc", "2 a cut 12; 5 b send all 20; 6 c cut 25; 6 b leave"),
         ("abc", "2 a cut 20; 3 b send all 20; 3 b leave; 9 d start; 10 e start"),
     ] {
         expect_gaps(members, steps, "");
