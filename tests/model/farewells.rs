@@ -109,7 +109,7 @@ impl World {
         let mut covered = 0;
         for (_, account) in self.registry.chain_members(&room(), Serial(0)) {
             let id = account.client.0;
-            let (held, forgotten) = farewells.concerning(account, Timestamp(self.now));
+            let (held, forgotten) = self.registry.farewells_for(account, Timestamp(self.now));
             let is_for = |it: &HeldMessage| it.sender != id && it.to.is_none_or(|to| to == id);
             let named = || self.named.iter().filter(|it| it.clients.contains(&id));
             for Named { message, sent_at, .. } in named().filter(|it| is_for(&it.message)) {
@@ -143,12 +143,12 @@ fn a_client_is_told_of_every_message_in_a_farewell_since_its_join() {
                 world.join();
                 continue;
             }
-            let mut message = || HeldMessage {
-                log: random.between(1, logs),
-                sender: random.pick(&clients),
-                to: random.percent(30).then(|| random.pick(&clients)),
-                count: random.between(1, 9),
-                age_ms: random.between(0, 5000),
+            let mut message = || {
+                let (log, count) = (random.between(1, logs), random.between(1, 9));
+                // Every holder gives a message the same date, and a log's dates rise.
+                let age_ms = world.now - (START_MS - 9000 + 97 * log + 400 * count);
+                let to = random.percent(30).then(|| random.pick(&clients));
+                HeldMessage { log, sender: log % 8, to, count, age_ms }
             };
             let mut held = Vec::from_iter((0..17).map(|_| message()));
             held.truncate(random.pick(&[0, 1, 3, 17]));

@@ -195,6 +195,9 @@ pub struct Attributes {
     /// Its last successful change of the room.
     #[serde(with = "codec::Since::<10>")]
     pub receipt: Option<Box<ChangeReceipt>>,
+    /// The number of the room's last farewell before its program restarted, or else 0 (rule 50).
+    #[serde(with = "codec::Since::<15>")]
+    pub last_skipped_farewell: Serial,
 }
 
 /// The record of a room request that has succeeded, from which a retry is answered.
@@ -219,6 +222,7 @@ impl Attributes {
             grants: Grants::default(),
             is_page: false,
             receipt: None,
+            last_skipped_farewell: Serial(0),
         }
     }
 }

@@ -20,6 +20,36 @@ impl Registry {
         if let Record::Farewells(farewells) = record { Some(farewells) } else { None }
     }
 
+    /// Returns the messages that a client may have missed, and the newest forgotten message, with
+    /// their ages at log time `now`.
+    ///
+    /// A process is told nothing of the farewells from before its join. Their ages could not keep
+    /// it from a false gap, because log time stands still during an outage.
+    pub fn farewells_for(
+        &self,
+        Account { client, chain, .. }: &Account,
+        now: Timestamp,
+    ) -> (Vec<HeldMessage>, Option<HeldMessage>) {
+        let Some(farewells) = self.farewells_of(chain) else { return Default::default() };
+        let skipped = self.attributes_of(*client).map_or(Serial(0), |it| it.last_skipped_farewell);
+        let aged = |it: &RememberedMessage| {
+            let is_later = skipped.max(*client) < it.farewell;
+            is_later.then(|| it.older_by(now.ms_since(farewells.at)).message)
+        };
+        let is_for =
+            |it: &HeldMessage| it.sender != client.0 && it.to.is_none_or(|to| to == client.0);
+        let held = farewells.messages.iter().filter_map(aged).filter(is_for);
+        (held.collect(), farewells.forgotten.as_ref().and_then(aged))
+    }
+
+    /// Notes that a client has restarted, so that the room's farewells so far do not concern it.
+    pub(super) fn skip_earlier_farewells(&mut self, client: Serial) {
+        let farewells = self.account_of(client).and_then(|it| self.farewells_of(&it.chain));
+        if let Some(latest) = farewells.map(|it| it.latest) {
+            self.edit_attributes(client, |it| it.last_skipped_farewell = latest);
+        }
+    }
+
     pub(in crate::registry) fn remember_farewell(&mut self, farewell: &Farewell) {
         let Some(chain) = self.account_at(farewell.session).map(|it| it.chain.clone()) else {
             return;
@@ -57,13 +87,9 @@ impl RoomFarewells {
     fn add(&mut self, message: HeldMessage) {
         let farewell = self.latest;
         match self.messages.iter_mut().find(|it| it.message.has_same_route(&message)) {
-            // Each holder's estimate of an age is rather too low than too high. The lowest is kept,
-            // so that no member takes a message that it is owed for one from before its start.
-            Some(known) => {
-                known.message.count = known.message.count.max(message.count);
-                known.message.age_ms = known.message.age_ms.min(message.age_ms);
-                known.farewell = farewell;
-            }
+            Some(known) if message.count < known.message.count => known.farewell = farewell,
+            // The holder's age is the better one: the stored age lacks the time of any outage.
+            Some(known) => *known = RememberedMessage { message, farewell },
             None => self.messages.push(RememberedMessage { message, farewell }),
         }
     }
@@ -79,21 +105,5 @@ impl RoomFarewells {
         });
         self.messages.truncate(FAREWELL_MESSAGES_MAX);
         self.messages.shrink_to_fit();
-    }
-
-    /// Returns the messages that a client may have missed, and the newest forgotten message, with
-    /// their ages at log time `now`. A client is told nothing of farewells from before its join.
-    pub fn concerning(
-        &self,
-        &Account { client, .. }: &Account,
-        now: Timestamp,
-    ) -> (Vec<HeldMessage>, Option<HeldMessage>) {
-        let Serial(number) = client;
-        let aged = |it: &RememberedMessage| {
-            (client < it.farewell).then(|| it.older_by(now.ms_since(self.at)).message)
-        };
-        let is_for = |it: &HeldMessage| it.sender != number && it.to.is_none_or(|to| to == number);
-        let held = self.messages.iter().filter_map(aged).filter(is_for);
-        (held.collect(), self.forgotten.as_ref().and_then(aged))
     }
 }

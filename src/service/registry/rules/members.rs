@@ -82,6 +82,7 @@ impl Registry {
     ) {
         if !old.is_same_program(new) {
             self.end_membership(client, DepartureReason::Restarted);
+            self.skip_earlier_farewells(client);
             // The old process was absent, although its membership may not have timed out yet.
             if self.rules().ends_hold_downs_of_crashed() {
                 self.end_hold_downs(client);

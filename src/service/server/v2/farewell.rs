@@ -25,9 +25,8 @@ impl Session {
     pub(super) async fn send_new_farewells(&self, state: &mut V2Session) -> Next {
         let found = self.server.read_replica(|registry, now| {
             let account = registry.account_at(self.session())?;
-            let farewells = registry.farewells_of(&account.chain)?;
-            let is_new = state.last_farewell < farewells.latest;
-            is_new.then(|| (farewells.latest, farewells.concerning(account, now)))
+            let latest = registry.farewells_of(&account.chain)?.latest;
+            (state.last_farewell < latest).then(|| (latest, registry.farewells_for(account, now)))
         });
         let Some((latest, (held, forgotten))) = found else { return Next::Continue };
         state.last_farewell = latest;

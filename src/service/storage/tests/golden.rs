@@ -261,7 +261,7 @@ fn golden_bytes_of_version_14() {
 fn golden_bytes_of_farewells() {
     use crate::{
         base::farewell::HeldMessage,
-        registry::{Farewell, RememberedMessage, RoomFarewells},
+        registry::{Attributes, Farewell, RememberedMessage, RoomFarewells},
     };
 
     let mut page = crate::golden::Page::open("../rules-15/farewells.txt");
@@ -277,6 +277,9 @@ fn golden_bytes_of_farewells() {
         forgotten: Some(RememberedMessage { message: addressed, farewell: Serial(298) }),
     };
     page.holds("record-farewells", &(Serial(300), Record::Farewells(Box::new(farewells))));
+    let blank = Attributes::blank(Serial(12), ChainName("c".into()));
+    let attributes = Box::new(Attributes { last_skipped_farewell: Serial(299), ..blank });
+    page.holds("record-attributes-restarted", &(Serial(301), Record::Attributes(attributes)));
     page.close();
 }
 

@@ -50,8 +50,9 @@ struct AwaitedMessage {
 #[derive(Debug, Default)]
 pub(super) struct FarewellWatch {
     awaited: Vec<AwaitedMessage>,
-    /// The forgotten message that the service has last named. It repeats its list in each session.
-    last_forgotten: Option<(MessageLogId, u64)>,
+    /// The service's last list. A message is judged only when it is first named, because the
+    /// service's clock stands still during an outage, which makes the message seem newer.
+    last_news: FarewellNews,
     /// When this node was recently out of the chain, unless it has since linked with a *witness*: a
     /// member that was running all that time.
     unwitnessed: Option<Range<LocalTime>>,
@@ -81,13 +82,16 @@ impl FarewellWatch {
         view: &NodeView,
     ) {
         let date_of = |it: &HeldMessage| view.now.minus_millis(it.age_ms);
-        let is_owed = |it: &&HeldMessage| owed_since <= date_of(it);
-        for it in news.held.iter().filter(is_owed) {
+        let last = std::mem::replace(&mut self.last_news, news.clone());
+        let is_news = |it: &HeldMessage, known: &[HeldMessage]| {
+            let is_same = |known: &HeldMessage| known.has_same_route(it) && known.count == it.count;
+            owed_since <= date_of(it) && !known.iter().any(is_same)
+        };
+        for it in news.held.iter().filter(|it| is_news(it, &last.held)) {
             self.add(it, Some(MemberId::from_raw(it.sender)), false, view.now);
         }
-        if let Some(it) = news.forgotten.as_ref().filter(is_owed)
-            && let name = Some((MessageLogId(it.log), it.count))
-            && std::mem::replace(&mut self.last_forgotten, name) != name
+        if let Some(it) =
+            news.forgotten.as_ref().filter(|it| is_news(it, last.forgotten.as_slice()))
         {
             let has_come_promptly = |log: &SenderLog| {
                 it.count <= log.end.message()

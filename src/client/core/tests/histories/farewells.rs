@@ -101,6 +101,14 @@ fn no_gap_follows_a_message_that_the_member_has_or_is_not_owed() {
     assert!(!record.lives[2].seen.iter().any(|it| matches!(it.1, Seen::Gap(_))), "{record}");
 }
 
+/// The service's clock has lost the outage, so the message seems to be from after the restart.
+#[test]
+fn a_restarted_member_gets_no_gap_for_a_farewell_from_before_an_outage() {
+    let steps = "1 b send all 20; 2 b leave; 2.5 * outage 10; 3 a kill; 4 a start";
+    let record = play(Mode::Default, "ab", steps);
+    assert!(!record.lives[2].seen.iter().any(|it| matches!(it.1, Seen::Gap(_))), "{record}");
+}
+
 #[test]
 fn a_crash_elsewhere_fails_no_flush() {
     let record = play(Mode::Default, "abc", "2 c kill; 3 b send all 20; 9 b leave; 10 a leave");
