@@ -133,7 +133,11 @@ impl Oracle<'_> {
             let is_given_up = is_first || is_passed || self.lives[reader].exit.is_none();
             // A `Gap` without a sender may stand for any other message.
             let named_gap = Seen::Gap(self.lives[sender].id);
-            let is_named = |at| self.lives[reader].seen.contains(&(at, named_gap.clone()));
+            // A named `Gap` may be a false alarm about an earlier process with the sender's id.
+            let is_named = |at| {
+                self.lives[reader].seen.contains(&(at, named_gap.clone()))
+                    && !self.may_have_forgotten(self.lives[sender].id, at)
+            };
             let was_available = self.needless_wait(id, reader, end).is_some()
                 || is_given_up
                     && gap.is_some_and(|at| at < self.lives[sender].end.start && is_named(at));

@@ -524,3 +524,20 @@ fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_
     record.faults[0].2.end = 30 * SECOND;
     assert!(has_breach(&record, Breach::FalseGap));
 }
+
+/// `a` leaves while `b` is away, with a `Gap` that names `b`. That may be a false alarm about the
+/// first process of `b`, but only if the tables are small, and that process's message is old.
+#[test]
+#[ignore = "slow"]
+fn a_named_gap_drops_an_available_message_unless_an_ended_process_explains_it() {
+    let steps = "0 a start; 0 b start; 1 b send all 9; 2 b kill; 3 b start; 40 b cut 10; \
+        45 b send all 9; 46 a leave";
+    let mut record = expect_kept(&Script::parse(steps)).record;
+    let gap = Seen::Gap(record.lives[1].id);
+    record.lives[0].seen.push((45_500, gap));
+    assert!(has_breach(&record, Breach::Dropped));
+    record.has_small_tables = true;
+    assert!(!has_breach(&record, Breach::Dropped));
+    record.lives[1].sent.clear();
+    assert!(has_breach(&record, Breach::Dropped));
+}
