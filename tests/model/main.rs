@@ -78,6 +78,7 @@ properties! {
     rooms_with_grants_and_a_back_end: 1_000, |seed| rooms::assert_agrees(seed, Rules::V8);
     rooms_with_retries_and_replacements: 1_000, |seed| rooms::assert_agrees(seed, Rules::V10);
     rooms_with_an_operator: 1_000, |seed| rooms::assert_agrees(seed, Rules::V12);
+    rooms_with_the_grant_write: 1_000, |seed| rooms::assert_agrees(seed, Rules::V14);
     rooms_under_the_newest_rules: 1_000, |seed| rooms::assert_agrees(seed, Rules::NEWEST);
     seats_under_the_newest_rules: 1_000, |seed| drop(pools::assert_agrees(seed));
     runs_that_are_cut_off_and_return: 1_500, |seed| assert_agrees(seed, RUNS);

@@ -26,7 +26,13 @@ use crate::{TestRng, mirror::Mirror};
 
 const RETENTION_MS: u64 = 20_000;
 
-/// Every client presents this shared token, whether or not the chain's join policy requires it.
+/// How long a replaced client is remembered (rule 37).
+const REPLACED_MS: u64 = 24 * 3_600_000;
+
+/// How much longer an application's state lasts (rule 36).
+const KEPT_MS: u64 = 30 * 24 * 3_600_000;
+
+/// Clients present this shared token if the chain's join policy requires it, and often if not.
 const SHARED_TOKEN: SecretHash = SecretHash([99; 32]);
 
 #[derive(Clone, Debug)]
@@ -42,7 +48,7 @@ struct Ban {
     secret: Option<u8>,
     user: Option<u8>,
     until: u64,
-    /// A ban that the host issued spares moderators.
+    /// A ban that the host issued spares those who outrank the host.
     is_by_host: bool,
 }
 
@@ -60,13 +66,17 @@ struct World {
     dismissed: BTreeMap<u8, (&'static str, u64)>,
     /// For each client, its last successful change to the room, and the result (rule 40).
     receipts: BTreeMap<u64, (MemberCommand, u64)>,
-    /// The user and the id of each replaced client, the oldest first.
-    replaced: Vec<(Option<u8>, u64)>,
+    /// The user and the id of each replaced client, and when it is forgotten, the oldest first.
+    replaced: Vec<(Option<u8>, u64, u64)>,
     /// Whether the back end has closed the room, so that a host cannot open it.
     is_held: bool,
+    is_closed_by_moderator: bool,
+    is_created: bool,
     has_shared_token: bool,
     mirror: Mirror,
     state: (u64, Vec<u8>),
+    /// Whether a back end, and whether a member with `write`, has written the state.
+    is_written_by: (bool, bool),
     highest_version: u64,
     is_closed: bool,
     empty_since: Option<u64>,
@@ -87,6 +97,14 @@ impl World {
 
     fn is_v12(&self) -> bool {
         self.registry.rules() >= Rules::V12
+    }
+
+    fn is_v15(&self) -> bool {
+        self.registry.rules() >= Rules::V15
+    }
+
+    fn outranks_host(&self, grants: Grants) -> bool {
+        grants.is_moderator() || grants.write && self.is_v15()
     }
 
     fn is_v10(&self) -> bool {
@@ -138,6 +156,7 @@ impl World {
             1 => {
                 self.is_held = random.percent(40);
                 self.is_closed = self.is_held;
+                self.is_closed_by_moderator &= self.is_closed;
                 BackEndAction::SetClosed(self.is_held)
             }
             2 => {
@@ -166,6 +185,7 @@ impl World {
         if kind == 0 {
             self.highest_version = result.unwrap();
             self.state = (self.highest_version, vec![7]);
+            self.is_written_by.0 = self.is_v15();
         }
     }
 
@@ -192,16 +212,41 @@ impl World {
         self.keep_out(&removed, ban_ms, false);
     }
 
-    /// Gives the chain a join policy with [`SHARED_TOKEN`], or deletes that policy.
-    fn toggle_shared_token(&mut self) {
+    /// Gives the chain a join policy with [`SHARED_TOKEN`], or opens it, or deletes its policy.
+    fn change_policy(&mut self, random: &mut TestRng) {
         let mut fields = PolicyFields::default();
-        fields.token = Some(Some(SHARED_TOKEN));
-        let action = match self.has_shared_token {
-            true => OperatorAction::DeletePolicy,
-            false => OperatorAction::CreatePolicy(fields),
-        };
-        self.operate("", action).unwrap();
-        self.has_shared_token ^= true;
+        fields.token = Some((!self.has_shared_token).then_some(SHARED_TOKEN));
+        let was_created = self.is_created;
+        if was_created && random.percent(60) {
+            let is_in_use = !self.clients.is_empty() || self.state.0 > 0;
+            let refusal = self.operate("", OperatorAction::DeletePolicy).err();
+            if self.is_v15() && self.has_shared_token && is_in_use {
+                return assert_eq!(refusal, Some(OperationRefusal::PrivateRoomInUse));
+            }
+            assert_eq!(refusal, None);
+            (self.is_created, self.has_shared_token) = (false, false);
+        } else {
+            let set = if was_created {
+                OperatorAction::ChangePolicy
+            } else {
+                OperatorAction::CreatePolicy
+            };
+            (self.is_created, self.has_shared_token) = (true, !self.has_shared_token);
+            let removes = self.is_v15() && self.has_shared_token;
+            let removed =
+                Vec::from_iter(self.clients.extract_if(.., |_, it| removes && it.user.is_none()));
+            let operation = OperatorCommand::new(ChainName::default(), 0, set(fields));
+            let outcome = self.apply(Command::Operate(Box::new(operation)));
+            for (_, Client { id, session, .. }) in removed {
+                let notice = session.map(|it| SessionEffect::Room(it, RoomNotice::TokenChanged));
+                assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
+                let mut witnesses = self.clients.values().filter_map(|it| it.session);
+                assert!(witnesses.all(|witness| is_shut_out_at(witness, id, &outcome)));
+            }
+        }
+        if self.is_v15() && self.state.0 > 0 && self.is_created != was_created {
+            self.empty_since = None;
+        }
     }
 
     /// Returns the ids and ranks of the members.
@@ -216,7 +261,7 @@ impl World {
         &self,
         secret: u8,
         (user, grants): (Option<u8>, Grants),
-        is_invalid: bool,
+        (is_invalid, has_token): (bool, bool),
         size: u64,
     ) -> &str {
         let (known, members) = (self.clients.get(&secret), self.members().len() as u64);
@@ -224,17 +269,22 @@ impl World {
         let is_banned = self.bans.iter().any(|ban| {
             let is_hit =
                 known.is_none() && ban.secret == Some(secret) || is_new_user && ban.user == user;
-            self.now < ban.until && is_hit && !(ban.is_by_host && grants.is_moderator())
+            self.now < ban.until && is_hit && !(ban.is_by_host && self.outranks_host(grants))
         });
         if let Some((how, _)) = self.dismissed.get(&secret).filter(|it| self.now < it.1) {
             return how;
         }
+        let is_newcomer = known.is_none() && self.rivals(secret, user, grants).is_empty();
+        let is_closed_by_host = !self.is_held && !self.is_closed_by_moderator;
+        let passes = grants.is_moderator() || is_closed_by_host && self.outranks_host(grants);
+        let is_member = known.is_some_and(|it| self.members().iter().any(|(id, _)| *id == it.id));
+        let is_unchecked = self.is_v15() && has_token && !self.has_shared_token && !is_member;
         match known {
             None if is_invalid => "token",
             _ if is_banned => "banned",
-            _ if !self.rivals(secret, user, grants).is_empty() => "",
-            None if self.refuses_newcomers() && !grants.is_moderator() => "closed",
-            None if user.is_some() && members >= size => "full",
+            _ if is_newcomer && self.refuses_newcomers() && !passes => "closed",
+            _ if is_unchecked => "unchecked",
+            _ if is_newcomer && user.is_some() && members >= size => "full",
             _ => "",
         }
     }
@@ -252,7 +302,7 @@ impl World {
             session,
             source: Source::of([10, 0, 0, secret].into()),
             chain: ChainName::default(),
-            token: Some(SHARED_TOKEN),
+            token: (self.has_shared_token || random.percent(25)).then_some(SHARED_TOKEN),
             needs_terms: false,
             head: HeadAddr(socket(1)),
             tail: TailAddr(socket(2)),
@@ -267,7 +317,7 @@ impl World {
 
     fn sign_in(&mut self, secret: u8, random: &mut TestRng) {
         let request = self.request(secret, random);
-        let session = request.session;
+        let (session, has_token) = (request.session, request.token.is_some());
         let (kind, size) = (random.under(6) as u8, 2 + random.under(6));
         // An access token is required, and the client has only the shared token (rule 33).
         let is_missing = kind == 4 && self.is_v12();
@@ -278,7 +328,8 @@ impl World {
         grants.write = self.registry.rules() > Rules::V12 && random.percent(25);
         let grants = if self.is_v8() && user.is_some() { grants } else { Grants::default() };
         let (rivals, stays_closed) = (self.rivals(secret, user, grants), self.refuses_newcomers());
-        let expected = self.expected_refusal(secret, (user, grants), is_invalid, size).to_owned();
+        let expected =
+            self.expected_refusal(secret, (user, grants), (is_invalid, has_token), size).to_owned();
         let granted =
             user.map(|it| TokenAccess::Granted { user: it.to_string().into(), size: Some(size) });
         let lacking = (is_invalid || is_missing).then_some(TokenAccess::ResumeOnly);
@@ -290,25 +341,14 @@ impl World {
             }
             None => Command::SignIn(Box::new(request)),
         });
-        let id = match (outcome.ice_effects.first(), welcome_in(&outcome)) {
-            (_, Some((id, _))) => Ok(id),
-            (Some(SessionEffect::Room(_, RoomNotice::TokenRequired)), _) => Err("token"),
-            (Some(SessionEffect::Room(_, notice)), _) if is_expulsion(notice) => Err("banned"),
-            (Some(SessionEffect::Room(_, RoomNotice::Replaced)), _) => Err("replaced"),
-            (Some(SessionEffect::Room(_, RoomNotice::Closed)), _) => Err("closed"),
-            _ if outcome.applied.effects
-                == [Effect::Refuse { session, why: Refusal::ChainFull }] =>
-            {
-                Err("full")
-            }
-            _ => panic!("{outcome:?}"),
-        };
+        let id = welcome_in(&outcome).map(|(id, _)| id).ok_or_else(|| refusal_in(&outcome));
         assert_eq!(id.err().unwrap_or_default(), expected);
         let Ok(id) = id else { return };
         self.is_closed &= stays_closed || self.clients.contains_key(&secret) || !rivals.is_empty();
+        self.is_closed_by_moderator &= self.is_closed;
         for rival in rivals {
             let Client { id, session, .. } = self.clients.remove(&rival).unwrap();
-            self.replaced.push((user, id));
+            self.replaced.push((user, id, self.now + REPLACED_MS));
             let witnesses =
                 self.clients.iter().filter(|(of, it)| **of != secret && it.user != user);
             for witness in witnesses.filter_map(|(_, it)| it.session) {
@@ -316,11 +356,11 @@ impl World {
             }
             let notice = session.map(|it| SessionEffect::Room(it, RoomNotice::Replaced));
             assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
-            self.dismissed.insert(rival, ("replaced", u64::MAX));
+            self.dismissed.insert(rival, ("replaced", self.now + REPLACED_MS));
         }
         for user in (0..3).filter(|_| self.is_v10()) {
             let mut newest = self.replaced.iter().rev().filter(|it| it.0 == Some(user)).take(16);
-            assert!(newest.all(|(_, id)| is_shut_out_at(session, *id, &outcome)));
+            assert!(newest.all(|(_, id, _)| is_shut_out_at(session, *id, &outcome)));
         }
         let new = Client { id, session: None, user, data: None, grants };
         let client = self.clients.entry(secret).or_insert(new);
@@ -374,12 +414,15 @@ impl World {
             self.clients.values().any(|it| it.session == Some(session) && it.grants.write);
         if own_epoch != Some(epoch) && !may_write {
             assert_eq!(result, Err(RoomError::NotHost));
+        } else if self.is_written_by.1 && !may_write {
+            assert_eq!(result, Err(RoomError::Forbidden));
         } else if version != self.state.0 {
             assert_eq!(result, Err(RoomError::Conflict));
         } else {
             assert!(result.unwrap() > self.highest_version);
             self.highest_version = result.unwrap();
             self.state = (self.highest_version, data);
+            self.is_written_by.1 = may_write && self.is_v15();
         }
     }
 
@@ -391,7 +434,7 @@ impl World {
             .ask(session, MemberAction::Remove(Expulsion::new(target.id, String::new(), ban_ms)));
         let is_by_host = !self.clients[&host].grants.is_moderator();
         let is_protected =
-            self.clients.values().any(|it| it.user == target.user && it.grants.is_moderator());
+            self.clients.values().any(|it| it.user == target.user && self.outranks_host(it.grants));
         let expected = match self.may_moderate(host, is_host) {
             Ok(_) if secret == host => Err(RoomError::NoSuchMember),
             Ok(_) if is_by_host && is_protected => Err(RoomError::Forbidden),
@@ -458,6 +501,8 @@ impl World {
                 assert_eq!(result, self.may_moderate(secret, epoch.is_some()).and(verdict));
                 self.is_closed = if result.is_ok() { is_closed } else { self.is_closed };
                 self.is_held &= self.is_closed;
+                self.is_closed_by_moderator |= self.clients[&secret].grants.is_moderator();
+                self.is_closed_by_moderator &= self.is_closed;
             }
             6 | 7 => self.remove(secret, session, epoch.is_some(), random),
             8 => self.pass(random.pick(&[1_000, 6_000, 25_000])),
@@ -483,6 +528,7 @@ impl World {
     fn pass(&mut self, ms: u64) {
         self.now += ms;
         self.apply(Command::Tick);
+        self.replaced.retain(|(.., until)| self.now < *until);
         // The registry forgets a silent client that never had a partner, unless it has a user.
         let (registry, is_v8) = (&self.registry, self.is_v8());
         self.clients.retain(|_, it| {
@@ -494,8 +540,13 @@ impl World {
 
     fn compare(&mut self) {
         self.empty_since = self.clients.is_empty().then(|| self.empty_since.unwrap_or(self.now));
-        if self.empty_since.is_some_and(|since| since + RETENTION_MS <= self.now) {
-            (self.state, self.is_closed) = ((0, Vec::new()), self.is_held);
+        let empty_ms = self.empty_since.map_or(0, |since| self.now - since);
+        if empty_ms >= RETENTION_MS {
+            (self.is_closed, self.is_closed_by_moderator) = (self.is_held, false);
+            let is_kept = self.is_written_by != (false, false) && empty_ms < RETENTION_MS + KEPT_MS;
+            if !is_kept && !(self.is_created && self.is_v15()) {
+                (self.state, self.is_written_by) = Default::default();
+            }
         }
         let room = self.registry.room(&ChainName::default());
         let found = room.map(|it| (it.state.version, it.state.data.0.to_vec(), it.is_closed));
@@ -511,6 +562,18 @@ impl World {
             );
         }
         self.registry.check().unwrap();
+    }
+}
+
+fn refusal_in(outcome: &ApplyOutcome) -> &'static str {
+    match (outcome.ice_effects.first(), &outcome.applied.effects[..]) {
+        (Some(SessionEffect::Room(_, RoomNotice::TokenRequired)), _) => "token",
+        (Some(SessionEffect::Room(_, notice)), _) if is_expulsion(notice) => "banned",
+        (Some(SessionEffect::Room(_, RoomNotice::Replaced)), _) => "replaced",
+        (Some(SessionEffect::Room(_, RoomNotice::Closed)), _) => "closed",
+        (_, [Effect::Refuse { why: Refusal::ChainFull, .. }]) => "full",
+        (_, [Effect::Refuse { why: Refusal::BadToken, .. }]) => "unchecked",
+        _ => panic!("{outcome:?}"),
     }
 }
 
@@ -542,13 +605,13 @@ pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
     for _ in 0..200 {
         if world.clients.is_empty() && random.percent(50) {
-            world.pass(random.pick(&[RETENTION_MS - 5_000, RETENTION_MS]));
+            world.pass(random.pick(&[RETENTION_MS - 5_000, RETENTION_MS, KEPT_MS]));
         } else if world.is_v8() && random.percent(10) {
             world.order(&mut random);
         } else if world.is_v12() && random.percent(8) {
             world.remove_as_operator(&mut random);
         } else if world.is_v12() && random.percent(5) {
-            world.toggle_shared_token();
+            world.change_policy(&mut random);
         } else {
             world.step(&mut random);
         }

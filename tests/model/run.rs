@@ -13,7 +13,8 @@ use emnetchain_common::base::{
 use emnetchain_service::{
     registry::{
         Applied, Command, Effect, Image, LinkedBy, MemberChange, Message, Meta, Notification,
-        PartnerUpdate, PathReport, Proposal, Record, Registry, Serial, SessionEffect, Table,
+        PartnerUpdate, PathReport, Proposal, Record, Registry, RoomNotice, Serial, SessionEffect,
+        Table,
     },
     storage::{RunningDigest, digest},
 };
@@ -83,9 +84,12 @@ impl Run {
         })?;
         same_effects(&applied.effects, &expected)?;
         self.same_departures(&outcome.member_changes, &expected)?;
+        let renamed = |it: &mut Serial| it.0 = self.numbers.get(&it.0).copied().unwrap_or_default();
         for effect in &mut expected.ice_effects {
             if let SessionEffect::Signal(signal) = effect {
-                signal.link.0 = self.numbers.get(&signal.link.0).copied().unwrap_or_default();
+                renamed(&mut signal.link);
+            } else if let SessionEffect::Room(_, RoomNotice::Removed(nodes)) = effect {
+                nodes.iter_mut().for_each(renamed);
             }
         }
         equal("the model's signals", &outcome.ice_effects, &expected.ice_effects)?;

@@ -13,6 +13,7 @@ mod version11;
 mod version12;
 mod version13;
 mod version14;
+mod version15;
 mod version3;
 mod version4;
 mod version5;
@@ -178,6 +179,7 @@ pub(crate) struct Model {
     peers: BTreeMap<PeerId, (Name, Source, String, Timestamp)>,
     incarnations: BTreeMap<InstanceId, Incarnation>,
     terms: BTreeMap<ChainName, JoinPolicy>,
+    removals: BTreeMap<ChainName, version15::Removals>,
     /// Whether a link is relayed, by its number.
     paths: BTreeMap<u64, bool>,
     /// The members of all chains in order, each with its deadline.
@@ -290,6 +292,7 @@ impl Model {
         all.extend(self.answers.iter().map(|answer| (answer.until, Due::Forget(answer.name))));
         all.extend(self.peers.values().map(|(name, _, _, until)| (*until, Due::Forget(*name))));
         all.extend(self.member_deadlines());
+        all.extend(self.removal_deadlines());
         all.into_iter().min()
     }
 
@@ -329,6 +332,7 @@ impl Model {
                 if self.clients.iter().any(|client| client.name == name) {
                     self.forget(name, CloseReason::Expired);
                 }
+                self.expire_removals(name);
                 self.answers.retain(|answer| answer.name != name);
                 self.peers.retain(|_, (other, _, _, _)| *other != name);
             }
@@ -385,9 +389,7 @@ impl Model {
                 }
             }
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
-            Command::SetTerms(terms) => {
-                self.terms.insert(terms.chain.clone(), (**terms).clone());
-            }
+            Command::SetTerms(terms) => _ = self.set_terms(terms),
             Command::DropTerms { chain } => drop(self.terms.remove(chain)),
             Command::Raise { rules } => self.raise(*rules),
             Command::Late(late) => self.late(late),
@@ -449,6 +451,7 @@ impl Model {
             self.end_member(name, DepartureReason::Removed); // rule 28
             self.forget(name, CloseReason::Expired); // rule 22
         }
+        self.end_retention(chain);
     }
 
     fn add_peer(&mut self, session: SessionId, source: Source, address: &str, candidate: PeerId) {
@@ -524,6 +527,7 @@ impl Model {
             v2: None,
         });
         self.place_newcomer(&self.plain_chain(chain), name);
+        self.follow_retention(chain);
         self.ask_by_connect(name, session); // rule 4
         self.tell_partners(name, session);
     }
@@ -910,7 +914,9 @@ impl Model {
     fn leave(&mut self, name: Name) {
         self.end_member(name, DepartureReason::Silent); // rule 28, unless it had another reason
         self.delete_answers_of(name); // rule 14
+        let room = self.client(name).chain.clone();
         self.clients.retain(|client| client.name != name);
+        self.follow_retention(&room);
         for run in &mut self.runs {
             run.clients.retain(|client| *client != name);
         }

@@ -45,6 +45,9 @@ impl Model {
         let mut all = self.clients.iter();
         let known = all.find(|client| client.v2.as_ref().is_some_and(|it| is_its(&it.secret)));
         let known = known.cloned();
+        if self.has_unchecked_token(request, keys, known.as_ref()) {
+            return self.refuse(*session, Refusal::BadToken); // rule 22
+        }
         if let Some(why) =
             self.policy_refusal(request, known.as_ref().is_some_and(|it| self.takes_seat(it)))
         {
@@ -98,6 +101,7 @@ impl Model {
             }
             None => self.admit(request, keys),
         }
+        self.list_removals(request); // rule 34
     }
 
     /// Replaces a client's keys with those of its new CONNECT (rule 32).
@@ -146,6 +150,7 @@ impl Model {
             }),
         });
         self.place_newcomer(&Chain::of_nodes(chain), name);
+        self.follow_retention(chain);
         self.welcome(name, *session, false);
         self.ask_by_connect(name, *session);
     }

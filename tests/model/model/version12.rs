@@ -26,6 +26,9 @@ impl Model {
                 self.set_fields(blank, fields)
             }
             (OperatorAction::ChangePolicy(fields), Some(terms)) => self.set_fields(terms, fields),
+            (OperatorAction::DeletePolicy, Some(terms)) if self.is_private_and_in_use(&terms) => {
+                Err(OperationRefusal::PrivateRoomInUse)
+            }
             (OperatorAction::DeletePolicy, Some(terms)) => {
                 self.terms.remove(chain);
                 Ok(OperationOutcome::PolicyDeleted(terms))
@@ -35,7 +38,7 @@ impl Model {
             }
             (OperatorAction::DropClients, terms) => {
                 let clients = self.clients.iter().filter(|it| it.chain == *chain).count() as u64;
-                if clients == 0 {
+                if clients == 0 && !self.removals.contains_key(chain) {
                     return Err(OperationRefusal::EmptyChain);
                 }
                 self.drop_chain(chain);
@@ -54,10 +57,7 @@ impl Model {
         match (fields.takes_legacy, terms.requires_encryption, terms.is_strict) {
             (Some(true), true, _) => Err(OperationRefusal::LegacyWithEncryption),
             (Some(true), false, true) => Err(OperationRefusal::LegacyWithStrict),
-            _ => {
-                self.terms.insert(terms.chain.clone(), terms.clone());
-                Ok(OperationOutcome::PolicySet(terms))
-            }
+            _ => Ok(OperationOutcome::PolicySet { removed: self.set_terms(&terms), policy: terms }),
         }
     }
 }
