@@ -36,35 +36,23 @@ pub(super) fn set(client: &AdminClient, route: &str, args: JoinPolicyArgs) -> Re
     request.strict = strict;
     let outcome = client.post(route, &request)?;
     confirm(&format!("{outcome}\n"))?;
+    let Some(max) = request.max.filter(|max| *max > 0) else { return Ok(()) };
     // The change is made, so a failure to count the clients must not fail the command.
-    let clients = count_clients(client, &request.name).unwrap_or_default();
-    warnings(&request, clients).try_for_each(|line| confirm(&format!("WARNING: {line}\n")))?;
-    Ok(())
+    match count_clients(client, &request.name).filter(|clients| max < *clients) {
+        // The limit is checked at each CONNECT, so its effect may come weeks after the command.
+        Some(clients) => confirm(&format!(
+            "WARNING: the room's present clients ({clients}) stay only until they reconnect, as \
+             after a restart of an instance; then all but {max} are refused (CHAIN_FULL) and wait \
+             for a free place\n"
+        )),
+        None => Ok(()),
+    }
 }
 
 fn count_clients(client: &AdminClient, name: &str) -> Option<u64> {
     let query = serde_urlencoded::to_string([("name", name), ("limit", "1")]).ok()?;
     let window: Window = client.get(&format!("/api/v1/chain?{query}")).ok()?.read().ok()?;
     Some(window.totals.clients)
-}
-
-/// Returns what a new policy will do to the room's present clients. It is checked at each CONNECT,
-/// so the effect may come weeks after the command.
-fn warnings(request: &JoinPolicyRequest, clients: u64) -> impl Iterator<Item = String> {
-    let has_token = request.token.as_ref().is_some_and(|token| !token.is_empty());
-    let effects = [
-        has_token.then(|| "those without this token are refused (BAD_TOKEN) and exit".to_owned()),
-        request
-            .max
-            .filter(|max| (1..clients).contains(max))
-            .map(|max| format!("all but {max} are refused (CHAIN_FULL) and wait for a free place")),
-    ];
-    effects.into_iter().flatten().filter(move |_| clients > 0).map(move |effect| {
-        format!(
-            "the room's present clients ({clients}) stay only until they reconnect, as after a \
-             restart of an instance; then {effect}"
-        )
-    })
 }
 
 /// Posts a chain's name to the route of `chain delete` or `chain drop`.

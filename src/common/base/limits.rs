@@ -171,8 +171,16 @@ pub const ROOM_BYTES_MAX: u64 = 256 * 1024 * 1024;
 /// than half of `ROOM_BYTES_MAX` is in use.
 pub const ROOM_BYTES_PER_SOURCE_MAX: u64 = 1024 * 1024;
 
-/// The most bans that a back end may set in a room. Replicas must agree on this limit and the next
-/// three.
+/// How long an application's state outlasts the retention of its empty room, in milliseconds.
+/// Replicas must agree on this time and the next limit.
+pub const KEPT_STATE_MS: u64 = 30 * 24 * 60 * 60 * 1000;
+
+/// The most bytes that such states may hold together. It is a part of `ROOM_BYTES_MAX`, whose rest
+/// finished games can never take from running ones.
+pub const KEPT_STATE_BYTES_MAX: u64 = ROOM_BYTES_MAX / 4;
+
+/// The most bans that hosts, moderators, operators and a back end may each set in a room. Replicas
+/// must agree on this limit and the next three.
 pub const BANS_MAX: usize = 128;
 
 /// The most replaced nodes that the registry remembers. A node is replaced when a newer node of the

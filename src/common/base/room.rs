@@ -125,8 +125,12 @@ pub enum RoomError {
         BAN_MAX.as_secs() / 3600
     )]
     TooLarge,
-    /// The service has reached its limit on room data, in total or for this address.
-    #[error("the service holds as much room data as it may, in all or for this address")]
+    /// The service has reached its limit on room data, in total or for this address, or the room
+    /// has reached its limit on bans.
+    #[error(
+        "the service holds as much room data as it may, in all or for this address, or the room \
+         has no space for another ban"
+    )]
     Full,
     /// Too many changes at once. Try again later.
     #[error("too many changes at once; try again later")]
@@ -148,8 +152,9 @@ pub enum RoomError {
     Ended,
     /// The change is forbidden by an access token's grants or by the back end, even for the host.
     #[error(
-        "this node's access token forbids that, the member is a moderator, or the back end has \
-         closed the room"
+        "this node's access token forbids that, the back end has closed the room, or it needs a \
+         grant: `moderate` to remove a member that has `write` or `moderate`, and `write` to \
+         replace a state that was written with `write`"
     )]
     Forbidden,
     /// The node's task has panicked. The outcome of a change that was under way is unknown.

@@ -22,6 +22,7 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
             EventKind::Forgotten(Forgotten::Answer) => expired("answer"),
             EventKind::Forgotten(Forgotten::Client) => expired("client"),
             EventKind::Forgotten(Forgotten::Peer) => expired("peer"),
+            EventKind::Forgotten(Forgotten::State) => expired("state"),
             EventKind::Linked { by, waited_ms } => {
                 metrics.links.with_label_values(&[by.as_str()]).inc();
                 metrics.link_seconds.observe(seconds(waited_ms));
@@ -43,6 +44,7 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
                 evicted("client");
             }
             EventKind::MadeRoom(Forgotten::Peer) => evicted("peer"),
+            EventKind::MadeRoom(Forgotten::State) => evicted("state"),
             EventKind::TakenOut(
                 Cause::Forgotten | Cause::Left | Cause::Lost | Cause::Replaced | Cause::Silent,
             ) => {

@@ -39,6 +39,7 @@ pub(super) fn refresh(
         metrics.members_away.set(signed(registry.away_members()));
         metrics.rooms.set(signed(rooms));
         metrics.room_bytes.set(signed(room_bytes));
+        metrics.kept_state_bytes.set(signed(registry.kept_state_bytes()));
         metrics.offered_rooms.set(signed(registry.offered_rooms()));
         metrics.replaced_nodes.set(signed(registry.replaced_nodes()));
         let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });

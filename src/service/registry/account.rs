@@ -478,6 +478,14 @@ impl Account {
         self.session.is_none() && self.membership.is_some() && self.own_grace_ms().is_some()
     }
 
+    /// Returns whether a CONNECT with these keys comes from another process than its own keys did.
+    pub(super) fn is_restarted_by(&self, keys: Option<BoundKeys>) -> bool {
+        // A different grace alone is no restart. A process that joined before the cluster's upgrade
+        // gets its grace only when it resumes.
+        let new = keys.map(|it| it.with_grace_ms(0));
+        self.keys.as_ref().is_some_and(|old| Some(old.with_grace_ms(0)) != new)
+    }
+
     pub(super) fn run(&self) -> ProgramRun {
         ProgramRun::of(&self.profile, self.keys.as_deref())
     }

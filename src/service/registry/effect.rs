@@ -310,6 +310,8 @@ pub enum Forgotten {
     Client,
     /// An EMNet entry.
     Peer,
+    /// A room's state that was kept beyond the retention.
+    State,
 }
 
 /// Why a client was removed or cut off.

@@ -58,14 +58,17 @@ impl Registry {
             require(self.has_nodes(chain), "only a room with nodes has farewells", *serial)?;
         }
         for (chain, serial) in &self.index.rooms.by_chain {
-            let is_kept = self.room(chain).is_some_and(|room| {
-                let has_state = room.state.version > 0 || room.is_closed != room.is_held;
-                match self.has_nodes(chain) {
-                    false => !has_state || room.empty_until.is_some(),
-                    true => room.empty_until.is_none(),
+            let is_right = self.room(chain).is_some_and(|room| {
+                let is_kept = room.kept_until.is_some();
+                let must_expire = room.state.version > 0 && !is_kept && !self.is_created(chain)
+                    || room.is_closed != room.is_held;
+                match (self.has_nodes(chain), room.empty_until) {
+                    (true, until) => until.is_none() && !is_kept,
+                    (false, Some(_)) => !is_kept,
+                    (false, None) => !must_expire,
                 }
             });
-            require(is_kept, "exactly the state of an empty chain expires", *serial)?;
+            require(is_right, "exactly the state of an empty chain expires", *serial)?;
         }
         Ok(())
     }

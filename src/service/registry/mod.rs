@@ -131,8 +131,8 @@ pub use record::{
 };
 pub(crate) use room::RoomChange;
 pub use room::{
-    Attributes, Ban, ChangeReceipt, CheckedSignIn, MemberCommand, Removal, ReplacedNode, Room,
-    RoomNotice, StoredState, TokenAccess,
+    Attributes, Authority, Ban, ChangeReceipt, CheckedSignIn, MemberCommand, Removal, ReplacedNode,
+    Room, RoomNotice, StateWriter, StoredState, TokenAccess,
 };
 #[cfg(feature = "test-rules")]
 pub use test_version::{Mark, Marks};
@@ -410,7 +410,7 @@ impl Registry {
             Command::TurnedAway(secret) => self.excuse_turned_away(secret),
             Command::MarkPage(session) => self.mark_page(*session),
             Command::Room(command) => self.execute_in_room(command),
-            Command::Expel(order) => self.expel(order, None),
+            Command::Expel(order) => self.expel_and_ban(order, None),
             Command::Operate(operation) => self.execute_operation(operation),
             Command::Farewell(farewell) => self.remember_farewell(farewell),
             #[cfg(feature = "test-rules")]

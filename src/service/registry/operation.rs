@@ -38,11 +38,11 @@ pub enum OperatorAction {
     CreatePolicy(PolicyFields),
     /// Changes the join policy, if the chain has one. Omitted fields keep their values.
     ChangePolicy(PolicyFields),
-    /// Deletes the join policy, if the chain has one.
+    /// Deletes the join policy, if the chain has one whose token protects no client and no state.
     DeletePolicy,
     /// Removes all clients and the room's state, if the chain has a client or a room.
     DropClients,
-    /// Removes a protocol 2 client, if it is in the chain.
+    /// Removes a protocol 2 client, if it is in the chain and its ban fits.
     RemoveMember(Expulsion),
 }
 
@@ -69,8 +69,13 @@ pub type OperationVerdict = Result<OperationOutcome, OperationRefusal>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OperationOutcome {
-    /// The chain now has this join policy.
-    PolicySet(JoinPolicy),
+    /// The join policy was created or changed.
+    PolicySet {
+        /// The policy that the chain has now.
+        policy: JoinPolicy,
+        /// The number of clients that were removed, because the policy excludes them.
+        removed: u64,
+    },
     /// This join policy was deleted.
     PolicyDeleted(JoinPolicy),
     /// The chain was dropped.
@@ -111,4 +116,8 @@ pub enum OperationRefusal {
     NoSuchMember,
     /// The chain is a room of a pool, so only the pool can have a join policy.
     NumberedRoom,
+    /// The join policy has a token, and its room has a client or a state.
+    PrivateRoomInUse,
+    /// The room has reached the limit of bans by operators.
+    TooManyBans,
 }

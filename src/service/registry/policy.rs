@@ -158,6 +158,17 @@ changes! {
     lets_instances_time_out_offers: V13,
     /// Keeps plain JSON clients and nodes apart.
     separates_kinds: V14,
+    /// Refuses a shared token that no join policy would check.
+    refuses_unchecked_tokens: V15,
+    /// Removes the clients that a new join policy excludes, and keeps a private room's policy while
+    /// that protects anything.
+    enforces_policies: V15,
+    /// Protects the members that have `write`, and their state, from the host.
+    ranks_grants_above_host: V15,
+    /// Keeps the state of a created room, and an application's state, beyond the retention.
+    keeps_states: V15,
+    /// Stores every ban apart from its removal, so that no later removal can end it.
+    keeps_all_bans: V15,
 }
 
 impl Default for Rules {

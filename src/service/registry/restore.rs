@@ -8,10 +8,13 @@
 //! Two restores share nothing but the backup and the clock. So a restored cluster continues its
 //! serials from the Unix time in microseconds. No cluster issues a million serials a second, so
 //! that number is above all earlier serials.
+//!
+//! A restored state may be older than one that members have read. It gets a new version, so that
+//! they take it for the newer state, and so that a write for its old version fails.
 
 use std::ops::Range;
 
-use super::{Registry, Serial};
+use super::{Record, Registry, Serial};
 
 /// The Unix times in microseconds that a working clock may show: the years 2005 to 2219. The end
 /// leaves room below 2^53, above which a number is not exact in JavaScript.
@@ -32,8 +35,9 @@ fn first_serial(of_backup: Serial, unix_micros: u64) -> Serial {
 impl Registry {
     /// Prepares this registry, taken from a backup, to be continued by a new cluster with other
     /// stores. It ends all memberships, clears the history id, and advances the serials according
-    /// to the Unix time `unix_ms`. The ids of the old instances stay known, so that none is reused.
-    /// The next [`Self::members_changed`] names the instance that continues.
+    /// to the Unix time `unix_ms`. Every state gets a new version. The ids of the old instances
+    /// stay known, so that none is reused. The next [`Self::members_changed`] names the instance
+    /// that continues.
     pub fn leave_history_at(&mut self, unix_ms: u64) {
         self.end_all_memberships();
         let meta = &mut self.image.meta;
@@ -42,6 +46,18 @@ impl Registry {
         for known in meta.instances.values_mut() {
             known.store = None;
         }
+        self.renumber_states();
+    }
+
+    fn renumber_states(&mut self) {
+        for serial in Vec::from_iter(self.index.rooms.by_chain.values().copied()) {
+            let room = self.image.records.get(serial).and_then(Record::room);
+            if let Some(mut room) = room.filter(|it| it.state.version > 0).cloned() {
+                room.state.version = self.next_serial().0;
+                self.edit(serial, |record| *record = Record::Room(Box::new(room)));
+            }
+        }
+        self.update_removal_orders();
     }
 }
 

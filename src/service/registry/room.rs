@@ -30,18 +30,40 @@ pub struct Room {
     pub is_closed: bool,
     /// The members that were removed recently, the oldest first.
     pub removals: Vec<Removal>,
-    /// When the state expires. It is set only while the chain has no client.
+    /// When the retention ends, and with it a member's closing and a host's state. It is set only
+    /// while the chain has no client.
     pub empty_until: Option<Timestamp>,
     /// Whether the back end has closed the room. It then stays closed without members, and a host
     /// cannot open it without being a moderator.
     #[serde(with = "codec::Since::<8>")]
     pub is_held: bool,
-    /// The back end's bans. Unlike a removal, a ban is never evicted to make room for another.
+    /// The bans. Unlike a removal, a ban is never evicted to make room for another.
     #[serde(with = "codec::Since::<8>")]
     pub bans: Vec<Ban>,
+    /// Whether a moderator has closed the room, which then refuses the grant `write` too.
+    #[serde(with = "codec::Since::<15>")]
+    pub is_closed_by_moderator: bool,
+    /// When an application's state expires. It is set only after the retention has ended.
+    #[serde(with = "codec::Since::<15>")]
+    pub kept_until: Option<Timestamp>,
 }
 
-/// A ban by the back end.
+/// Who has ordered a ban.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Authority {
+    /// A back end, by an order (rule 38).
+    #[default]
+    BackEnd,
+    /// An operator, with a removal (rule 42).
+    Operator,
+    /// A member with the grant `moderate`.
+    Moderator,
+    /// A host without that grant.
+    Host,
+}
+
+/// A ban of a user or a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Ban {
@@ -53,6 +75,9 @@ pub struct Ban {
     pub reason: String,
     /// When it ends.
     pub until: Timestamp,
+    /// Who has ordered it.
+    #[serde(with = "codec::Since::<15>")]
+    pub by: Authority,
 }
 
 /// A node that a newer node of the same user has replaced (rule 37). It is remembered so that it
@@ -85,6 +110,23 @@ pub struct StoredState {
     pub data: StateBytes,
     /// The id of the request that wrote it, by which a retry is recognised.
     pub request: u64,
+    /// The highest kind of writer that the state has had.
+    #[serde(with = "codec::Since::<15>")]
+    pub writer: StateWriter,
+}
+
+/// Who has written a room's state. Each kind protects the state more than the kind before it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum StateWriter {
+    /// A host without the grant `write`.
+    #[default]
+    Host,
+    /// A back end. The state outlasts the retention.
+    BackEnd,
+    /// A member with the grant `write`. The state outlasts the retention, and a host cannot replace
+    /// it.
+    Granted,
 }
 
 /// A member that was removed.
@@ -113,7 +155,8 @@ pub struct Removal {
     /// removal.
     #[serde(with = "codec::Since::<8>")]
     pub run: Option<ProgramRun>,
-    /// Whether nobody ordered the removal, and a newcomer has taken its seat (rule 43).
+    /// Whether nobody ordered the removal: a newcomer has taken its seat (rule 43), or the room has
+    /// got a new token (rule 22).
     #[serde(with = "codec::Since::<13>")]
     pub(crate) is_displacement: bool,
 }
@@ -129,18 +172,40 @@ impl Room {
             empty_until: None,
             is_held: false,
             bans: Vec::new(),
+            is_closed_by_moderator: false,
+            kept_until: None,
         }
     }
 
     /// Returns the bytes that the room counts towards the storage limits.
     pub(super) fn bytes(&self) -> u64 {
         let entries = (self.removals.len() + self.bans.len()) as u64;
-        ENTRY_BYTES + self.state.data.0.len() as u64 + entries * Removal::BYTES
+        self.state_bytes() + entries * Removal::BYTES
+    }
+
+    /// Returns the part of [`Self::bytes`] that counts towards the limit of kept states, in place
+    /// of its source's quota.
+    pub(super) fn kept_bytes(&self) -> u64 {
+        self.kept_until.map_or(0, |_| self.state_bytes())
+    }
+
+    fn state_bytes(&self) -> u64 {
+        ENTRY_BYTES + self.state.data.0.len() as u64
     }
 
     pub(super) fn deadline(&self) -> Option<Timestamp> {
         let bans = self.bans.iter().map(|it| it.until);
-        self.removals.iter().map(|it| it.until).chain(bans).chain(self.empty_until).min()
+        let removals = self.removals.iter().map(|it| it.until);
+        removals.chain(bans).chain(self.empty_until).chain(self.kept_until).min()
+    }
+
+    pub(super) fn delete_state(&mut self) {
+        (self.state, self.kept_until) = (StoredState::default(), None);
+    }
+
+    /// Opens the room, unless the back end has closed it.
+    pub(super) fn end_closing(&mut self) {
+        (self.is_closed, self.is_closed_by_moderator) = (self.is_held, false);
     }
 
     pub(super) fn is_blank(&self) -> bool {
@@ -164,6 +229,14 @@ impl Room {
 }
 
 impl Removal {
+    pub(super) fn authority(&self) -> Authority {
+        match (self.is_by_operator, self.is_by_moderator) {
+            (true, _) => Authority::Operator,
+            (false, true) => Authority::Moderator,
+            (false, false) => Authority::Host,
+        }
+    }
+
     pub(super) fn target(&self) -> BanTarget {
         self.user.clone().map_or(BanTarget::Client(self.client), BanTarget::User)
     }
@@ -330,6 +403,8 @@ pub enum RoomNotice {
     /// The session's client was no member any more, and a newcomer has taken its seat. The session
     /// ends.
     Displaced,
+    /// The room has got a new shared token, and the session's client has no user. The session ends.
+    TokenChanged,
 }
 
 /// Tells the watchers of a chain that a member or the room's state has changed.

@@ -14,6 +14,9 @@ use crate::{
     },
 };
 
+/// The wire's name of [`Code::BadToken`](crate::wire::v2::Code::BadToken).
+const BAD_TOKEN: &str = "BAD_TOKEN";
+
 /// Encodes a notice. A notice that ends the session becomes an ERROR, whose code is returned too.
 pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static str>) {
     if let RoomNotice::Done { id, result } = notice {
@@ -48,6 +51,9 @@ pub(super) fn final_error_of(notice: &RoomNotice) -> Option<(&'static str, Strin
         RoomNotice::Full => (ROOM_FULL, "every seat of this room is taken".to_owned()),
         RoomNotice::Displaced => {
             (REMOVED, "this node was absent, and a newcomer has taken its seat".to_owned())
+        }
+        RoomNotice::TokenChanged => {
+            (BAD_TOKEN, "this room has got a new token; ask its operator for it".to_owned())
         }
         RoomNotice::TokenRequired => {
             (BAD_ACCESS_TOKEN, "this client needs a valid access token to return".to_owned())

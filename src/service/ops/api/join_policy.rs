@@ -17,12 +17,12 @@ pub struct JoinPolicyRequest {
     /// The maximum number of connected protocol 2 clients; 0 for no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max: Option<u64>,
-    /// Whether legacy clients, which cannot present a token, may join. For a new policy the default
-    /// is true unless it has a token.
+    /// Whether legacy clients, which cannot present a token, may join. The default is false if the
+    /// request sets a token, and otherwise true for a new policy. Barring them removes them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub legacy: Option<bool>,
     /// Whether only clients that encrypt their links may join, which excludes legacy clients.
-    /// Current clients stay. For a new policy the default is false.
+    /// For a new policy the default is false.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_encryption: Option<bool>,
     /// The same as `require_encryption`, because every node signs and seals its messages.

@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _},
-        limits::{BAN_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
+        limits::{BAN_MAX, BANS_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
         log, runtime,
     },
     cluster::membership::change::ChangeError,
@@ -33,18 +33,23 @@ pub(super) fn routes() -> Vec<ApiRoute> {
     let routes = [
         ApiRoute::action("/api/v1/chain/create", "createJoinPolicy", create)
             .summary("Create a chain's join policy")
-            .description("The chain must have no join policy when the change takes effect."),
+            .description(
+                "The chain must have no join policy when the change takes effect. A token removes \
+                 the chain's clients, except those that have a user.",
+            ),
         ApiRoute::action("/api/v1/chain/change", "changeJoinPolicy", change)
             .summary("Change a chain's join policy")
             .description(
-                "Omitted fields keep the values that they have when the change takes effect. The \
-                 response describes the resulting policy.",
+                "Omitted fields keep the values that they have when the change takes effect. A new \
+                 token removes the chain's clients, except those that have a user. The response \
+                 describes the resulting policy.",
             ),
         ApiRoute::action("/api/v1/chain/delete", "deleteJoinPolicy", delete)
             .summary("Delete a chain's join policy")
             .description(
                 "Its clients stay in the chain. Anyone can then join, unless the instances run \
-                 with `--chains listed`.",
+                 with `--chains listed`. So if the policy has a token, the response is 409 while \
+                 the chain has a client or a state.",
             ),
         ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
             .summary("Remove all clients from a chain")
@@ -52,8 +57,8 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
             .summary("Remove a member from a chain")
             .description(
-                "Every node of the chain is notified. If the member was already removed, the \
-                 response is 409, and the ban does not take effect.",
+                "Every node of the chain is notified. If the member was already removed, or the \
+                 chain has no space for the ban, the response is 409 and nothing changes.",
             ),
     ];
     routes.map(with_change_errors).into()
@@ -107,7 +112,9 @@ async fn operate(
         let chain = ChainName::parse(name).ok_or(JoinPolicyError::Name)?;
         let action = parse(&chain)?;
         let outcome = match sources.verdict_on(&chain, &action).await {
-            Ok(Ok(outcome)) => Ok(describe_outcome(&chain, outcome)),
+            Ok(Ok(outcome)) => {
+                Ok(describe_outcome(&chain, outcome) + sources.warning_about(&action))
+            }
             Ok(Err(refusal)) => Err(JoinPolicyError::of(&chain, &action, refusal).into()),
             Err(failure) => Err(failure),
         };
@@ -120,6 +127,22 @@ async fn operate(
 }
 
 impl HttpSources {
+    /// Returns a warning if an operation sets a token, and the rules in force leave the present
+    /// clients in the room.
+    fn warning_about(&self, action: &OperatorAction) -> &'static str {
+        let (OperatorAction::CreatePolicy(fields) | OperatorAction::ChangePolicy(fields)) = action
+        else {
+            return "";
+        };
+        if fields.token.flatten().is_none()
+            || self.read(|it| it.registry.rules().enforces_policies())
+        {
+            return "";
+        }
+        "; WARNING: until `EMNetChain cluster upgrade`, a new token removes nobody, so use \
+         `EMNetChain room drop` to remove the present clients"
+    }
+
     /// Replicates an operation, and returns the registry's verdict on it.
     async fn verdict_on(
         &self,
@@ -140,6 +163,11 @@ impl HttpSources {
 /// Why a request is rejected with 409.
 #[derive(Debug, thiserror::Error)]
 enum JoinPolicyError {
+    #[error(
+        "room {0} has {BANS_MAX} bans by this command, so nobody was removed; use `EMNetChain room \
+         ban` instead, or lift one with `EMNetChain room unban`"
+    )]
+    Bans(String),
     #[error("room {0} has no clients; `EMNetChain room list` lists the rooms")]
     Empty(String),
     #[error("quick match would offer rooms that this limit keeps closed; use fewer seats instead")]
@@ -171,6 +199,13 @@ enum JoinPolicyError {
     #[error("{}", not_a_room(.0))]
     Pool(ChainName),
     #[error(
+        "room {} is private, and strangers would see its clients or its state; first remove them \
+         with `EMNetChain room drop {}`, or open it with `EMNetChain room change {} --token-file \
+         none`",
+        quoted(.0), room_argument(.0), .0.shown()
+    )]
+    Private(ChainName),
+    #[error(
         "the token must have {} to {} visible ASCII characters, without }}",
         TOKEN_BYTES.start(), TOKEN_BYTES.end()
     )]
@@ -197,8 +232,15 @@ impl JoinPolicyError {
             OperationRefusal::EmptyChain => Self::Empty(name),
             OperationRefusal::NoSuchMember => Self::NoMember(name),
             OperationRefusal::NumberedRoom => Self::Numbered(chain.pool_or_self().to_owned()),
+            OperationRefusal::PrivateRoomInUse => Self::Private(chain.clone()),
+            OperationRefusal::TooManyBans => Self::Bans(name),
         }
     }
+}
+
+/// Returns how a command names a room of this chain. A pool has many.
+fn room_argument(chain: &ChainName) -> &str {
+    if chain.is_pool() { "ROOM" } else { chain.shown() }
 }
 
 impl From<JoinPolicyError> for ApiError {
@@ -233,7 +275,8 @@ impl JoinPolicyRequest {
         Ok(PolicyFields {
             token,
             connected_max: self.max.map(|max| Some(max).filter(|max| *max > 0)),
-            takes_legacy: self.legacy,
+            // Plain JSON clients cannot present a token, so admitting them would defeat it.
+            takes_legacy: self.legacy.or(token.flatten().map(|_| false)),
             requires_encryption: self.require_encryption,
             is_strict: self.strict,
         })
@@ -262,12 +305,15 @@ fn describe_action(action: &OperatorAction) -> &'static str {
 fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
     let name = quoted(chain);
     match outcome {
-        OperationOutcome::PolicySet(policy) => describe_policy(&policy),
+        OperationOutcome::PolicySet { policy, removed: 0 } => describe_policy(&policy),
+        OperationOutcome::PolicySet { policy, removed } => {
+            format!("{}; removed {} that it excludes", describe_policy(&policy), clients(removed))
+        }
         OperationOutcome::PolicyDeleted(policy) => {
-            let room = if chain.is_pool() { "ROOM" } else { chain.shown() };
             let mut done = format!(
-                "deleted the join policy of room {name}; its clients stay in it (`EMNetChain \
-                 room drop {room}` removes them)"
+                "deleted the join policy of room {name}; any clients stay in it (`EMNetChain room \
+                 drop {}` removes them), and any state can expire",
+                room_argument(chain)
             );
             if policy.token.is_some() {
                 done += "; WARNING: the room is public now: anyone can join it without the \
@@ -275,12 +321,9 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
             }
             done
         }
-        OperationOutcome::ClientsDropped { clients, has_policy } => {
-            let clients = match clients {
-                0 => "any state and closing".to_owned(),
-                1 => "1 client".to_owned(),
-                count => format!("{count} clients"),
-            };
+        OperationOutcome::ClientsDropped { clients: count, has_policy } => {
+            let clients =
+                if count == 0 { "any state and closing".to_owned() } else { clients(count) };
             let then = if has_policy {
                 "its join policy is unchanged"
             } else {
@@ -299,6 +342,10 @@ fn describe_outcome(chain: &ChainName, outcome: OperationOutcome) -> String {
     }
 }
 
+fn clients(count: u64) -> String {
+    if count == 1 { "1 client".to_owned() } else { format!("{count} clients") }
+}
+
 fn describe_policy(policy: &JoinPolicy) -> String {
     let with = if policy.token.is_some() { "only with the token" } else { "without a token" };
     let most = match policy.connected_max {
@@ -306,10 +353,8 @@ fn describe_policy(policy: &JoinPolicy) -> String {
         None => "in any number".to_owned(),
     };
     let which = match (policy.requires_encryption, policy.takes_legacy) {
-        _ if policy.is_strict => {
-            "only if they sign and seal their messages; its current clients stay"
-        }
-        (true, _) => "only if they encrypt their links; its current clients stay",
+        _ if policy.is_strict => "only if they sign and seal their messages",
+        (true, _) => "only if they encrypt their links",
         (false, true) => "legacy clients too",
         (false, false) => "no legacy clients",
     };

@@ -251,7 +251,7 @@ fn target_of(
 
 fn refusal(why: RoomError) -> ApiError {
     if why == RoomError::Full {
-        let text = format!("the room has its {BANS_MAX} bans, or {why}");
+        let text = format!("{why} (a room holds {BANS_MAX})");
         return (StatusCode::INSUFFICIENT_STORAGE, text);
     }
     if why == RoomError::Conflict {

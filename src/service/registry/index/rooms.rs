@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::{
-    base::ids::{ChainName, QuotaKey},
+    base::ids::{ChainName, QuotaKey, Timestamp},
     registry::{Attributes, ProgramRun, ReplacedNode, Room, SecretHash, Serial},
 };
 
@@ -17,6 +17,9 @@ pub(in crate::registry) struct RoomIndex {
     pub(in crate::registry) bytes: u64,
     /// The bytes of the rooms of each source and network, by [`QuotaKey::number`].
     bytes_by_holder: BTreeMap<u64, u64>,
+    /// The rooms whose state is kept beyond the retention, in the order in which they expire.
+    pub(in crate::registry) kept: BTreeSet<(Timestamp, ChainName)>,
+    pub(in crate::registry) kept_bytes: u64,
     /// Maps a client's serial to the serial of its attributes record.
     pub(in crate::registry) attributes: BTreeMap<Serial, Serial>,
     users: ByUser,
@@ -47,8 +50,14 @@ impl RoomIndex {
             Some(_) => self.by_chain.insert(room.chain.clone(), serial),
             None => self.by_chain.remove(&room.chain),
         };
+        let [was, is] = [old, new].map(|it| Some((it?.kept_until?, room.chain.clone())));
+        was.inspect(|kept| _ = self.kept.remove(kept));
+        self.kept.extend(is);
+        let [was, is] = [old, new].map(|room| room.map_or(0, Room::kept_bytes));
+        self.kept_bytes = self.kept_bytes + is - was;
         let [was, is] = [old, new].map(|room| room.map_or(0, Room::bytes));
         self.bytes = self.bytes + is - was;
+        let [was, is] = [old, new].map(|room| room.map_or(0, |it| it.bytes() - it.kept_bytes()));
         for holder in room.source.holders() {
             match self.bytes_of(holder) + is - was {
                 0 => self.bytes_by_holder.remove(&holder.number()),

@@ -25,9 +25,11 @@ impl Registry {
     ) -> Option<NumberedLink> {
         let account = self.account_of(self.index.accounts.with(&request.secret)?)?;
         let has_user = self.user_of(account.client).is_some();
+        // The CONNECT's own keys come later, with its IDENTIFY.
+        let keys = account.keys.as_deref().copied();
         // A full chain does not end the links of its members, so it is no reason to refuse here.
-        let is_admitted =
-            self.policy_refusal(request, true, has_user).is_none() && request.seq > account.seq;
+        let is_admitted = self.policy_refusal(request, keys, true, has_user).is_none()
+            && request.seq > account.seq;
         self.encrypted_link(account, part).filter(|_| is_admitted)
     }
 

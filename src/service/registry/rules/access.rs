@@ -11,8 +11,8 @@ use super::members::FAILOVER_GRACE_MS;
 use crate::{
     base::{ids::ChainName, limits::PRESENCE_WALK_MAX},
     registry::{
-        BanTarget, BoundKeys, CheckedSignIn, Client, DepartureReason, Grants, ProgramRun, Refusal,
-        Registry, Room, RoomNotice, SecretHash, Serial, SignIn, TokenAccess,
+        BoundKeys, CheckedSignIn, Client, DepartureReason, Grants, ProgramRun, Refusal, Registry,
+        RoomNotice, SecretHash, Serial, SignIn, TokenAccess,
     },
 };
 
@@ -49,6 +49,23 @@ impl Registry {
             || self.client(client).is_some_and(|it| is_recent(it.refreshed.min(self.now())))
     }
 
+    /// Returns whether a CONNECT comes from the process of a current member, which so keeps its
+    /// membership (rule 28).
+    pub(crate) fn continues_membership(&self, request: &SignIn, keys: Option<BoundKeys>) -> bool {
+        let client = self.index.accounts.with(&request.secret);
+        client.and_then(|client| self.account_of(client)).is_some_and(|account| {
+            account.membership.is_some()
+                && request.chain.covers(&account.chain)
+                && account.profile.is_same_program(&request.profile)
+                && !account.is_restarted_by(keys)
+        })
+    }
+
+    /// Returns whether an access token has ever been verified for a secret's client.
+    pub(crate) fn has_user(&self, secret: &SecretHash) -> bool {
+        self.index.accounts.with(secret).is_some_and(|client| self.user_of(client).is_some())
+    }
+
     pub(crate) fn user_of(&self, client: Serial) -> Option<&Arc<str>> {
         self.attributes_of(client)?.user.as_ref()
     }
@@ -78,37 +95,25 @@ impl Registry {
         (known, has_seat): (Option<Serial>, bool),
         checked: Option<&CheckedSignIn>,
     ) -> Option<RoomNotice> {
-        let (user, grants) = checked.and_then(CheckedSignIn::holder).unzip();
-        let is_moderator = grants.is_some_and(Grants::is_moderator);
-        let had_user = known.and_then(|client| self.user_of(client));
-        let lacks_token = user.is_none() && (checked.is_some() || had_user.is_some());
+        let holder = checked.and_then(CheckedSignIn::holder);
+        let had_user = known.is_some_and(|client| self.user_of(client).is_some());
+        let lacks_token = holder.is_none() && (checked.is_some() || had_user);
         if lacks_token && !(known.is_some() && self.may_resume(&request.secret)) {
             return Some(RoomNotice::TokenRequired);
         }
         let room = self.room(&request.chain)?;
-        let ban = room.bans.iter().find(|it| match &it.target {
-            BanTarget::User(banned) => Some(banned) == user,
-            BanTarget::Client(_) => it.secret == Some(request.secret),
-        });
-        if let Some(ban) = ban {
-            let (reason, ban_ms) = (ban.reason.clone(), ban.until.ms_since(self.now()));
-            return Some(RoomNotice::Expelled { reason, is_by_operator: true, ban_ms });
-        }
-        // A user's ban does not apply to a client that already has that user. So a host can remove
-        // another client of its own user and still resume.
-        let new_user = user.filter(|_| user != had_user);
-        // A host's ban of a secret does not apply to a moderator, or to a secret that has been
-        // admitted again since.
-        let is_exempt = is_moderator || known.is_some();
-        let removal = room.removals.iter().rfind(|it| {
-            let is_by_host = !it.is_by_operator && !it.is_by_moderator;
-            let has_secret = it.secret == request.secret && !(is_by_host && is_exempt);
-            let has_user =
-                new_user.is_some() && it.user.as_ref() == user && !(is_by_host && is_moderator);
-            (has_secret || has_user) && self.now() < it.banned_until
-        });
-        let is_closed = !has_seat && !is_moderator && self.is_closed(&request.chain);
-        removal.map(|it| self.expulsion_notice(it)).or(is_closed.then_some(RoomNotice::Closed))
+        let grants = holder.map(|(_, grants)| grants).unwrap_or_default();
+        let is_closed_by_host = !room.is_held && !room.is_closed_by_moderator;
+        let may_enter =
+            has_seat || grants.is_moderator() || is_closed_by_host && self.outranks_host(grants);
+        let is_closed = !may_enter && self.is_closed(&request.chain);
+        self.ban_refusal(request, known, holder).or(is_closed.then_some(RoomNotice::Closed))
+    }
+
+    /// Returns whether a host without `moderate` can neither remove nor shut out a member with
+    /// these grants (rule 37).
+    pub(super) fn outranks_host(&self, grants: Grants) -> bool {
+        grants.is_moderator() || grants.write && self.rules().ranks_grants_above_host()
     }
 
     /// Returns whether a room refuses newcomers. A room that a member has closed counts as open
@@ -149,7 +154,9 @@ impl Registry {
     /// closed again as soon as the newcomer became a member.
     pub(super) fn open_deserted_room(&mut self, chain: &ChainName) {
         if let Some(room) = self.room(chain).filter(|it| it.is_closed && !self.is_closed(chain)) {
-            self.store_room(Room { is_closed: false, ..room.clone() });
+            let mut room = room.clone();
+            room.end_closing();
+            self.store_room(room);
         }
     }
 

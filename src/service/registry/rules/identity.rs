@@ -21,10 +21,7 @@ impl Registry {
         if old == new {
             return false;
         }
-        // A different grace alone is no restart. A process that joined before the cluster's upgrade
-        // gets its grace only when it resumes.
-        let identity = |bound: Option<BoundKeys>| bound.map(|it| it.with_grace_ms(0));
-        let has_restarted = old.is_some() && identity(old) != identity(new);
+        let has_restarted = self.account_of(client).is_some_and(|it| it.is_restarted_by(new));
         if has_restarted {
             self.end_membership(client, DepartureReason::Restarted);
         }

@@ -1,10 +1,16 @@
 //! Access control for chains that an operator has created: a token, a size limit, and the flags
 //! `require_encryption` and `strict`, which exclude plain JSON clients (rule 22). A chain without a
 //! policy is created by its first client and is open to all.
+//!
+//! A client that presents a token expects a private room. So a token is refused where nothing would
+//! check it, and a new token removes those who were admitted without it.
 
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
-    registry::{JoinPolicy, Record, Refusal, Registry, SignIn},
+    registry::{
+        BoundKeys, Cause, ChainKind, JoinPolicy, Record, Refusal, Registry, RoomNotice, Serial,
+        SignIn,
+    },
 };
 
 impl Registry {
@@ -30,13 +36,25 @@ impl Registry {
         self.index.accounts.connected(chain)
     }
 
-    /// Sets a chain's join policy, unless the limit of policies is reached. Its current clients
-    /// stay.
+    /// Sets a chain's join policy, unless the limit of policies is reached, and removes the clients
+    /// that it excludes.
     pub(in crate::registry) fn set_terms(&mut self, terms: &JoinPolicy) {
+        let excluded = self.excluded_by(terms);
         if let Some(serial) = self.index.terms.get(&terms.chain).copied() {
             self.edit(serial, |record| *record = Record::Terms(Box::new(terms.clone())));
         } else if self.index.terms.len() < TERMS_MAX {
             self.insert(Record::Terms(Box::new(terms.clone())));
+            self.follow_creation(&terms.chain);
+        } else {
+            return;
+        }
+        for (room, clients) in excluded {
+            let (nodes, plain): (Vec<_>, _) = clients.into_iter().partition(|it| self.is_node(*it));
+            self.dismiss(&room, nodes, |registry, client| {
+                registry.remember_displacement(client, false);
+                Some(RoomNotice::TokenChanged)
+            });
+            plain.into_iter().for_each(|it| self.forget_client(it, Cause::Forgotten, None));
         }
     }
 
@@ -44,7 +62,55 @@ impl Registry {
     pub(in crate::registry) fn drop_terms(&mut self, chain: &ChainName) {
         if let Some(serial) = self.index.terms.get(chain).copied() {
             self.remove(serial);
+            self.follow_creation(chain);
         }
+    }
+
+    /// Follows a room that has become a created room, or has stopped being one. That changes how
+    /// long its state lasts.
+    fn follow_creation(&mut self, chain: &ChainName) {
+        if self.rules().keeps_states() && self.has_state(chain) {
+            self.restart_room_retention(chain);
+        }
+    }
+
+    fn has_state(&self, chain: &ChainName) -> bool {
+        self.room(chain).is_some_and(|room| room.state.version > 0)
+    }
+
+    /// Returns the rooms that have a client, of those that a policy with this name applies to.
+    fn occupied_rooms<'a>(&'a self, name: &'a ChainName) -> impl Iterator<Item = &'a ChainName> {
+        // A pool bars plain JSON clients, so only the chains of nodes have its rooms.
+        let nodes = self.index.chains.of_kind(ChainKind::Nodes);
+        let numbered = nodes.names_from(name.clone()).take_while(|it| is_in_pool(it, name));
+        numbered.chain([name]).filter(|room| self.clients_of(room) > 0)
+    }
+
+    /// Returns the clients that setting this policy removes, by room.
+    pub(super) fn excluded_by(&self, policy: &JoinPolicy) -> Vec<(ChainName, Vec<Serial>)> {
+        let old_token = self.terms_of(&policy.chain).and_then(|it| it.token);
+        let has_new_token = policy.token.is_some() && policy.token != old_token;
+        if !self.rules().enforces_policies() || !has_new_token && policy.admits_legacy() {
+            return Vec::new();
+        }
+        let is_excluded = |client: &Serial| match self.is_node(*client) {
+            true => has_new_token && self.user_of(*client).is_none(),
+            false => !policy.admits_legacy(),
+        };
+        let of_room = |room: &ChainName| {
+            let clients = self.index.chains.of_room(room).flat_map(|it| it.clients.iter());
+            (room.clone(), clients.filter(is_excluded).collect())
+        };
+        self.occupied_rooms(&policy.chain).map(of_room).collect()
+    }
+
+    /// Returns whether deleting this policy would show strangers a client or a state.
+    pub(super) fn protects_anything(&self, JoinPolicy { chain, token, .. }: &JoinPolicy) -> bool {
+        let numbered = self.rooms_from(&chain.0).take_while(|it| is_in_pool(it, chain));
+        self.rules().enforces_policies()
+            && token.is_some()
+            && (self.occupied_rooms(chain).next().is_some()
+                || numbered.chain([chain]).any(|room| self.has_state(room)))
     }
 
     /// Returns why the chain's join policy refuses a protocol 2 CONNECT, if it does. With
@@ -53,10 +119,20 @@ impl Registry {
     pub(in crate::registry) fn policy_refusal(
         &self,
         request: &SignIn,
+        keys: Option<BoundKeys>,
         is_counted: bool,
         has_user: bool,
     ) -> Option<Refusal> {
         let terms = self.terms_of(&request.chain);
+        // A member is exempt, so that opening a room ends no membership. A restore ends them all,
+        // so nobody returns into a room whose policy is missing from the backup.
+        if request.token.is_some()
+            && terms.is_none_or(|it| it.token.is_none())
+            && self.rules().refuses_unchecked_tokens()
+            && !self.continues_membership(request, keys)
+        {
+            return Some(Refusal::BadToken);
+        }
         let is_open = has_user || terms.map_or(!request.needs_terms, |it| it.token.is_none());
         if !is_open && terms.is_none_or(|terms| terms.token != request.token) {
             return Some(Refusal::BadToken);
@@ -88,4 +164,8 @@ impl Registry {
     pub(in crate::registry) fn requires_encryption(&self, chain: &ChainName) -> bool {
         self.terms_of(chain).is_some_and(|terms| terms.requires_encryption)
     }
+}
+
+fn is_in_pool(room: &ChainName, pool: &ChainName) -> bool {
+    pool.is_pool() && pool.covers(room)
 }

@@ -40,12 +40,17 @@ impl Registry {
             OperatorAction::CreatePolicy(_) if self.index.terms.len() >= TERMS_MAX => {
                 Err(OperationRefusal::TooManyPolicies)
             }
-            OperatorAction::CreatePolicy(fields) => set_policy(&fields.defaults(chain), fields),
+            OperatorAction::CreatePolicy(fields) => {
+                self.merge_policy(&fields.defaults(chain), fields)
+            }
             OperatorAction::ChangePolicy(fields) => {
-                set_policy(policy.ok_or(OperationRefusal::NoPolicy)?, fields)
+                self.merge_policy(policy.ok_or(OperationRefusal::NoPolicy)?, fields)
             }
             OperatorAction::DeletePolicy => {
                 let deleted = policy.ok_or(OperationRefusal::NoPolicy)?.clone();
+                if self.protects_anything(&deleted) {
+                    return Err(OperationRefusal::PrivateRoomInUse);
+                }
                 let command = Command::DropTerms { chain: chain.clone() };
                 Ok((command, OperationOutcome::PolicyDeleted(deleted)))
             }
@@ -62,35 +67,41 @@ impl Registry {
                 if self.account_of(member).is_none_or(|account| account.chain != *chain) {
                     return Err(OperationRefusal::NoSuchMember);
                 }
+                self.needs_new_ban(chain, order, None).or(Err(OperationRefusal::TooManyBans))?;
                 let (user, ban_ms) = (self.user_of(member).cloned(), order.ban_ms);
                 let outcome = OperationOutcome::MemberRemoved { member, user, ban_ms };
                 Ok((Command::Expel(Box::new(order.clone())), outcome))
             }
         }
     }
-}
 
-/// Merges the given fields into a policy, and returns the command that stores the result.
-fn set_policy(
-    before: &JoinPolicy,
-    fields: &PolicyFields,
-) -> Result<(Command, OperationOutcome), OperationRefusal> {
-    let policy = JoinPolicy {
-        chain: before.chain.clone(),
-        token: fields.token.unwrap_or(before.token),
-        connected_max: fields.connected_max.unwrap_or(before.connected_max),
-        takes_legacy: fields.takes_legacy.unwrap_or(before.takes_legacy),
-        requires_encryption: fields.requires_encryption.unwrap_or(before.requires_encryption),
-        is_strict: fields.is_strict.unwrap_or(before.is_strict),
-    };
-    // Both settings override `takes_legacy`, so the operator would not get what they asked for.
-    if fields.takes_legacy == Some(true) && policy.requires_encryption {
-        return Err(OperationRefusal::LegacyWithEncryption);
+    /// Merges the given fields into a policy, and returns the command that stores the result.
+    fn merge_policy(
+        &self,
+        before: &JoinPolicy,
+        fields: &PolicyFields,
+    ) -> Result<(Command, OperationOutcome), OperationRefusal> {
+        let policy = JoinPolicy {
+            chain: before.chain.clone(),
+            token: fields.token.unwrap_or(before.token),
+            connected_max: fields.connected_max.unwrap_or(before.connected_max),
+            takes_legacy: fields.takes_legacy.unwrap_or(before.takes_legacy),
+            requires_encryption: fields.requires_encryption.unwrap_or(before.requires_encryption),
+            is_strict: fields.is_strict.unwrap_or(before.is_strict),
+        };
+        // Both settings override `takes_legacy`, so the operator would not get what they asked for.
+        if fields.takes_legacy == Some(true) && policy.requires_encryption {
+            return Err(OperationRefusal::LegacyWithEncryption);
+        }
+        if fields.takes_legacy == Some(true) && policy.is_strict {
+            return Err(OperationRefusal::LegacyWithStrict);
+        }
+        let removed = self.excluded_by(&policy).iter().map(|(_, it)| it.len() as u64).sum();
+        Ok((
+            Command::SetTerms(Box::new(policy.clone())),
+            OperationOutcome::PolicySet { policy, removed },
+        ))
     }
-    if fields.takes_legacy == Some(true) && policy.is_strict {
-        return Err(OperationRefusal::LegacyWithStrict);
-    }
-    Ok((Command::SetTerms(Box::new(policy.clone())), OperationOutcome::PolicySet(policy)))
 }
 
 impl PolicyFields {

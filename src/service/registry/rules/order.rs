@@ -1,18 +1,19 @@
 //! Executes the orders of an application's back end: writing a room's state, closing the room, and
 //! bans (rule 38).
 //!
-//! An order needs neither a client nor an epoch, so it also works on an empty chain. Its bans are
-//! stored apart from the room's removals, so that removals cannot displace them.
+//! An order needs neither a client nor an epoch, so it also works on an empty chain.
 
 use std::net::Ipv4Addr;
 
 use crate::{
     base::{
         ids::{ChainName, Source},
-        limits::BANS_MAX,
         room::{Expulsion, RoomError},
     },
-    registry::{BackEndAction, BackEndCommand, Ban, BanTarget, Registry, Removal, SecretHash},
+    registry::{
+        Authority, BackEndAction, BackEndCommand, Ban, BanTarget, Registry, Removal, SecretHash,
+        StateWriter,
+    },
 };
 
 /// Returns the source that a room created by a back end is charged to. It is a local address, which
@@ -34,10 +35,10 @@ impl Registry {
                 if *read != self.room(chain).map_or(0, |room| room.state.version) {
                     return Err(RoomError::Conflict);
                 }
-                version = self.write_state(chain, back_end(), data, *id)?;
+                version = self.write_state(chain, (back_end(), StateWriter::BackEnd), data, *id)?;
             }
             BackEndAction::SetClosed(is_closed) => {
-                self.set_closed(chain, back_end(), *is_closed)?;
+                self.set_closed(chain, back_end(), *is_closed, false)?;
                 self.edit_room(chain, back_end(), |room| room.is_held = *is_closed);
             }
             BackEndAction::Ban { target, reason, ban_ms } => {
@@ -45,9 +46,7 @@ impl Registry {
             }
             BackEndAction::Unban(target) => self.unban(chain, target)?,
         }
-        // Every order restarts the retention of an empty room.
-        self.edit_room(chain, back_end(), |room| room.empty_until = None);
-        self.update_room_retention(chain);
+        self.restart_room_retention(chain);
         Ok(version)
     }
 
@@ -90,17 +89,12 @@ impl Registry {
                 .filter(|it| self.account_of(*it).is_some_and(|it| it.chain == *chain)),
         };
         if ban_ms > 0 {
-            let bans = self.room(chain).map_or(&[][..], |room| &room.bans);
-            let earlier = bans.iter().find(|it| it.target == target).map(|it| it.until);
-            if earlier.is_none() {
-                (bans.len() < BANS_MAX).then_some(()).ok_or(RoomError::Full)?;
+            let (reason, until) = (reason.to_owned(), self.now().plus_ms(ban_ms));
+            let ban = Ban { target, secret, reason, until, by: Authority::BackEnd };
+            if self.is_new_ban(chain, &ban)? {
                 self.check_room_capacity(chain, back_end(), Removal::BYTES)?;
             }
-            let until = self.now().plus_ms(ban_ms).max(earlier.unwrap_or_default());
-            self.edit_room(chain, back_end(), |room| {
-                room.bans.retain(|it| it.target != target);
-                room.bans.push(Ban { target, secret, reason: reason.to_owned(), until });
-            });
+            self.store_ban(chain, back_end(), ban);
         }
         if let Some(client) = present {
             self.expel(&Expulsion::new(client.0, reason.to_owned(), ban_ms), None);

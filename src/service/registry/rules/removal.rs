@@ -2,7 +2,8 @@
 //! (rule 34).
 //!
 //! The room remembers each removal until both its ban and the retention have passed, so that nodes
-//! that connect later learn of it. It remembers a bounded number of removals.
+//! that connect later learn of it. It remembers a bounded number of removals, so the ban is
+//! stored apart from them.
 
 use crate::{
     base::{
@@ -10,7 +11,7 @@ use crate::{
         limits::REMOVALS_MAX,
         room::{Expulsion, RoomError},
     },
-    registry::{ProgramRun, Registry, Removal, RoomNotice, Serial, SignIn},
+    registry::{Ban, ProgramRun, Registry, Removal, Room, RoomNotice, Serial, SignIn},
 };
 
 impl Registry {
@@ -21,28 +22,69 @@ impl Registry {
         order: &Expulsion,
     ) -> Result<(), RoomError> {
         let target = Serial(order.member);
-        // The target is already removed, so this is a retry whose response was lost.
-        if self.room(chain).is_some_and(|room| room.removals.iter().any(|it| it.client == target)) {
+        // The target is already removed, so this may be a retry whose response was lost. A ban
+        // would not take effect, so it must not be confirmed; its true retry has a receipt.
+        let is_removed = |room: &Room| room.removals.iter().any(|it| it.client == target);
+        if self.room(chain).is_some_and(is_removed)
+            && (order.ban_ms == 0 || !self.rules().keeps_all_bans())
+        {
             return Ok(());
         }
         if target == by || self.account_of(target).is_none_or(|it| it.chain != *chain) {
             return Err(RoomError::NoSuchMember);
         }
         // Removing a client removes all clients of its user. So only a moderator may remove a
-        // client whose user has a moderator among its clients.
-        let is_moderator = |client| self.grants_of(client).is_moderator();
-        let is_protected = |user| self.index.rooms.clients_of(chain, user).any(is_moderator);
-        if !is_moderator(by) && self.user_of(target).is_some_and(is_protected) {
+        // client whose user has a client that outranks the host.
+        let outranks_host = |client| self.outranks_host(self.grants_of(client));
+        let is_protected = |user| self.index.rooms.clients_of(chain, user).any(outranks_host);
+        if !self.grants_of(by).is_moderator() && self.user_of(target).is_some_and(is_protected) {
             return Err(RoomError::Forbidden);
         }
-        self.check_room_capacity(chain, source, Removal::BYTES)?;
-        self.expel(order, Some(by));
+        let entries = 1 + u64::from(self.needs_new_ban(chain, order, Some(by))?);
+        self.check_room_capacity(chain, source, entries * Removal::BYTES)?;
+        self.expel_and_ban(order, Some(by));
         Ok(())
+    }
+
+    /// Returns the ban to store for a removal, if it has one.
+    fn ban_of(&self, order: &Expulsion, by: Option<Serial>) -> Option<Ban> {
+        let has_ban = order.ban_ms > 0 && self.rules().keeps_all_bans();
+        let removal = self.new_removal(Serial(order.member), order, by).filter(|_| has_ban)?;
+        Some(Ban {
+            target: removal.target(),
+            secret: removal.user.is_none().then_some(removal.secret),
+            until: removal.banned_until,
+            by: removal.authority(),
+            reason: removal.reason,
+        })
+    }
+
+    /// Returns whether a removal adds a ban to its room.
+    ///
+    /// # Errors
+    /// If the room has no space for that ban.
+    pub(super) fn needs_new_ban(
+        &self,
+        chain: &ChainName,
+        order: &Expulsion,
+        by: Option<Serial>,
+    ) -> Result<bool, RoomError> {
+        self.ban_of(order, by).map_or(Ok(false), |ban| self.is_new_ban(chain, &ban))
+    }
+
+    /// Like [`Self::expel`], and stores the order's ban.
+    pub(in crate::registry) fn expel_and_ban(&mut self, order: &Expulsion, by: Option<Serial>) {
+        if let Some(ban) = self.ban_of(order, by)
+            && let Some(charged) = self.client(by.unwrap_or(Serial(order.member)))
+        {
+            self.store_ban(&charged.chain.clone(), charged.source, ban);
+        }
+        self.expel(order, by);
     }
 
     /// Removes a client and all other clients of its user, except the member `by` that gave the
     /// order. `by` is `None` for an operator or a back end. This visits every client of the chain.
-    pub(in crate::registry) fn expel(&mut self, order: &Expulsion, by: Option<Serial>) {
+    pub(super) fn expel(&mut self, order: &Expulsion, by: Option<Serial>) {
         let target = Serial(order.member);
         let Some(chain) = self.account_of(target).map(|it| it.chain.clone()) else { return };
         let user = self.user_of(target).cloned();
@@ -70,7 +112,7 @@ impl Registry {
         Some(notice)
     }
 
-    pub(super) fn new_removal(
+    fn new_removal(
         &self,
         client: Serial,
         order: &Expulsion,
@@ -97,11 +139,35 @@ impl Registry {
         })
     }
 
-    pub(super) fn store_removal(&mut self, chain: &ChainName, source: Source, removal: Removal) {
+    /// Stores a removal that nobody has ordered, unless that would exceed a limit or push out
+    /// another kind of removal. With `refuses_process`, the client's process cannot return while
+    /// this is remembered. Otherwise it returns as a newcomer, so the seats and the token still
+    /// hold.
+    pub(super) fn remember_displacement(&mut self, client: Serial, refuses_process: bool) {
+        let order = Expulsion::new(client.0, String::new(), 0);
+        let Some((known, removal)) =
+            self.client(client).zip(self.new_removal(client, &order, None))
+        else {
+            return;
+        };
+        let (chain, source) = (known.chain.clone(), known.source);
+        let removals = self.room(&chain).map_or(&[][..], |room| &room.removals);
+        let fits = match removals.len() {
+            REMOVALS_MAX.. => removals.iter().any(|it| it.is_displacement),
+            _ => self.check_room_capacity(&chain, source, Removal::BYTES).is_ok(),
+        };
+        if fits {
+            let run = removal.run.filter(|_| refuses_process);
+            let removal = Removal { is_displacement: true, is_by_operator: false, run, ..removal };
+            self.store_removal(&chain, source, removal);
+        }
+    }
+
+    fn store_removal(&mut self, chain: &ChainName, source: Source, removal: Removal) {
         self.edit_room(chain, source, |room| {
             if room.removals.len() >= REMOVALS_MAX {
                 // Forget displacements first, and then a host's removals, so that a host cannot
-                // push out an operator's ban by removing many members.
+                // push out an operator's removal by removing many members.
                 let rank = |it: &Removal| {
                     (!it.is_displacement, it.is_by_operator, it.is_by_moderator, it.until)
                 };
@@ -116,11 +182,7 @@ impl Registry {
         if removal.is_displacement {
             return RoomNotice::Displaced;
         }
-        let (reason, ban_ms) = (removal.reason.clone(), removal.banned_until.ms_since(self.now()));
-        if removal.is_by_moderator {
-            return RoomNotice::ExpelledByModerator { reason, ban_ms };
-        }
-        RoomNotice::Expelled { reason, is_by_operator: removal.is_by_operator, ban_ms }
+        removal.authority().notice(&removal.reason, removal.banned_until.ms_since(self.now()))
     }
 
     /// Records that a client without any key has been told of its removal. All processes of such a

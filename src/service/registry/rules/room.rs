@@ -2,8 +2,9 @@
 //! and its closing (rules 34 to 36).
 //!
 //! A write of the state must name the current version. Without the grant `write`, a member must
-//! also be the host and name its epoch, so a deposed host cannot overwrite newer state. Versions
-//! are serials, and are never reused. A room with nothing to store has no record.
+//! also be the host and name its epoch, so a deposed host cannot overwrite newer state. Once a
+//! member with that grant has written, being the host is not enough. Versions are serials, and are
+//! never reused. A room with nothing to store has no record.
 
 use crate::{
     base::{
@@ -13,7 +14,7 @@ use crate::{
     },
     registry::{
         Attributes, FeedEvent, MemberCommand, Record, Registry, Room, RoomChange, RoomNotice,
-        Serial, SessionEffect, StoredState, policy::NETWORK_QUOTA_FACTOR,
+        Serial, SessionEffect, StateWriter, StoredState, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -64,12 +65,20 @@ impl Registry {
             MemberAction::SetState { epoch: claimed, .. } if !write && epoch != Some(*claimed) => {
                 Err(RoomError::NotHost)
             }
+            MemberAction::SetState { .. }
+                if !write && state.is_some_and(|it| it.writer == StateWriter::Granted) =>
+            {
+                Err(RoomError::Forbidden)
+            }
             MemberAction::SetState { version, .. }
                 if *version != state.map_or(0, |it| it.version) =>
             {
                 Err(RoomError::Conflict)
             }
-            MemberAction::SetState { data, .. } => self.write_state(&chain, source, data, *id),
+            MemberAction::SetState { data, .. } => {
+                let writer = if write { StateWriter::Granted } else { StateWriter::Host };
+                self.write_state(&chain, (source, writer), data, *id)
+            }
             MemberAction::Remove(_) | MemberAction::SetClosed(_) if moderate == Some(false) => {
                 Err(RoomError::Forbidden)
             }
@@ -85,7 +94,7 @@ impl Registry {
                 Err(RoomError::Forbidden)
             }
             MemberAction::SetClosed(is_closed) => {
-                self.set_closed(&chain, source, *is_closed).map(|()| 0)
+                self.set_closed(&chain, source, *is_closed, moderate.is_some()).map(|()| 0)
             }
             _ => unreachable!("clippy refuses this arm if it matches a variant"),
         };
@@ -98,7 +107,7 @@ impl Registry {
     pub(super) fn write_state(
         &mut self,
         chain: &ChainName,
-        source: Source,
+        (source, writer): (Source, StateWriter),
         data: &StateBytes,
         request: u64,
     ) -> Result<u64, RoomError> {
@@ -108,8 +117,10 @@ impl Registry {
         // skip serial 0.
         self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(1));
         let version = self.next_serial().0;
+        let writer = if self.rules().keeps_states() { writer } else { StateWriter::Host };
         self.edit_room(chain, source, |room| {
-            room.state = StoredState { version, data: data.clone(), request }
+            let writer = writer.max(room.state.writer);
+            room.state = StoredState { version, data: data.clone(), request, writer }
         });
         self.room_changes.push(RoomChange { chain: chain.clone(), rank: None });
         Ok(version)
@@ -120,12 +131,16 @@ impl Registry {
         chain: &ChainName,
         source: Source,
         is_closed: bool,
+        is_by_moderator: bool,
     ) -> Result<(), RoomError> {
         if is_closed {
             self.check_room_capacity(chain, source, 0)?;
         }
+        let is_by_moderator = is_by_moderator && self.rules().ranks_grants_above_host();
         self.edit_room(chain, source, |room| {
             room.is_closed = is_closed;
+            room.is_closed_by_moderator =
+                is_closed && (is_by_moderator || room.is_closed_by_moderator);
             room.is_held = is_closed && room.is_held;
         });
         Ok(())
@@ -188,41 +203,6 @@ impl Registry {
     /// Returns whether a room's chain of nodes has a client.
     pub(in crate::registry) fn has_nodes(&self, chain: &ChainName) -> bool {
         self.index.chains.of_nodes(chain).is_some_and(|known| !known.clients.is_empty())
-    }
-
-    /// Starts the retention of a room whose chain of nodes has become empty, or cancels it if that
-    /// chain has a client again.
-    pub(in crate::registry) fn update_room_retention(&mut self, chain: &ChainName) {
-        let Some(room) = self.room(chain) else { return };
-        let is_empty = !self.has_nodes(chain);
-        if is_empty != room.empty_until.is_some() {
-            let empty_until = is_empty.then(|| self.now().plus_ms(self.policy().retention_ms));
-            self.store_room(Room { empty_until, ..room.clone() });
-        }
-    }
-
-    /// Deletes a room's expired removals and bans, and its state if the chain has been empty for
-    /// the retention.
-    pub(in crate::registry) fn expire_in_room(&mut self, mut room: Room) {
-        let now = self.now();
-        room.removals.retain(|removal| now < removal.until);
-        room.bans.retain(|ban| now < ban.until);
-        if room.empty_until.take_if(|until| *until <= now).is_some() {
-            room.state = StoredState::default();
-            room.is_closed = room.is_held;
-        }
-        self.store_room(room);
-    }
-
-    /// Removes the state of a chain that an operator has dropped. Its bans stay.
-    pub(in crate::registry) fn clear_room(&mut self, chain: &ChainName) {
-        if let Some(room) = self.room(chain) {
-            self.expire_in_room(Room {
-                empty_until: Some(self.now()),
-                is_held: false,
-                ..room.clone()
-            });
-        }
     }
 
     /// Changes a client's attributes, and notifies the chain's watchers if they can see the change.

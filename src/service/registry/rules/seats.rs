@@ -4,8 +4,8 @@
 //! by CONNECT or by answering a probe, so it holds a seat until a newcomer displaces it.
 
 use crate::{
-    base::{ids::ChainName, limits::REMOVALS_MAX, room::Expulsion},
-    registry::{MatchOutcome, Registry, Removal, RoomNotice, Serial},
+    base::ids::ChainName,
+    registry::{MatchOutcome, Registry, RoomNotice, Serial},
 };
 
 impl Registry {
@@ -50,7 +50,7 @@ impl Registry {
         if members == 0 && !is_match && chain.numbered().is_some() {
             return Some(RoomNotice::Deserted);
         }
-        // Only a moderator gets this far in a closed room.
+        // Only a member with a grant gets this far in a closed room.
         let taken = if self.is_closed(chain) { self.clients_of(chain) } else { members };
         (taken >= seats).then_some(RoomNotice::Full)
     }
@@ -68,24 +68,9 @@ impl Registry {
             .chains
             .of_nodes(chain)
             .and_then(|known| known.clients.iter().find(is_former));
-        self.dismiss(chain, Vec::from_iter(oldest), Self::remember_displacement);
-    }
-
-    /// Stores a displacement unless that would exceed a limit or push out another kind of removal.
-    /// A displaced client that is not remembered returns as a newcomer, so the seats still hold.
-    fn remember_displacement(&mut self, client: Serial) -> Option<RoomNotice> {
-        let (chain, source) = self.client(client).map(|it| (it.chain.clone(), it.source))?;
-        let removal =
-            self.new_removal(client, &Expulsion::new(client.0, String::new(), 0), None)?;
-        let removals = self.room(&chain).map_or(&[][..], |room| &room.removals);
-        let fits = match removals.len() {
-            REMOVALS_MAX.. => removals.iter().any(|it| it.is_displacement),
-            _ => self.check_room_capacity(&chain, source, Removal::BYTES).is_ok(),
-        };
-        if fits {
-            let removal = Removal { is_displacement: true, is_by_operator: false, ..removal };
-            self.store_removal(&chain, source, removal);
-        }
-        Some(RoomNotice::Displaced)
+        self.dismiss(chain, Vec::from_iter(oldest), |registry, client| {
+            registry.remember_displacement(client, true);
+            Some(RoomNotice::Displaced)
+        });
     }
 }

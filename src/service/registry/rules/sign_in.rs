@@ -100,7 +100,8 @@ impl Registry {
             self.note_refusal(*session, Refusal::BadToken, sockets);
             return self.notify(*session, notice);
         }
-        if let Some(why) = self.policy_refusal(request, is_counted, has_user).or_else(is_full) {
+        let refusal = self.policy_refusal(request, keys, is_counted, has_user);
+        if let Some(why) = refusal.or_else(is_full) {
             return self.refuse(*session, why, sockets);
         }
         if self.is_strict(chain) && keys.is_none() {

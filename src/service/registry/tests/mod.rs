@@ -7,7 +7,8 @@
 //! show behaviour that only version 2 has. The scripts in any other `rules-N/` show what version N
 //! added. Most start at an earlier version and raise it themselves, often after showing the old
 //! behaviour. The scripts in `one-chain/` run under versions 2 to 13, in which nodes and plain JSON
-//! clients share a chain.
+//! clients share a chain. Those in `up-to-14/` run under versions 2 to 14, in which a join policy
+//! removes nobody.
 //!
 //! `UPDATE_GOLDENFILES=1 cargo test registry` rewrites the expected outputs. Review the diff
 //! afterwards.
@@ -594,15 +595,17 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 #[ignore = "slow"]
 fn scripts_have_the_same_output_under_older_rules() {
-    for rules in (Rules::FIRST.0..Rules::V14.0).map(Rules) {
+    for rules in (Rules::FIRST.0..Rules::V15.0).map(Rules) {
         assert!(run_scripts(".", rules) > 80);
-        assert!(run_scripts("one-chain", rules) > 5);
+        assert!(run_scripts("up-to-14", rules) > 0);
+        assert!(rules == Rules::V14 || run_scripts("one-chain", rules) > 5);
     }
 }
 
 #[test]
 fn scripts() {
-    assert!(run_scripts(".", Rules::V14) > 80);
+    assert!(run_scripts(".", Rules::V15) > 80);
+    assert!(run_scripts("up-to-14", Rules::V14) > 0);
     assert!(run_scripts("one-chain", Rules::V13) > 5);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
     assert!(run_scripts("rules-3", Rules::FIRST) > 10);
@@ -616,6 +619,7 @@ fn scripts() {
     assert!(run_scripts("rules-12", Rules::V11) > 3);
     assert!(run_scripts("rules-13", Rules::V12) > 3);
     assert!(run_scripts("rules-14", Rules::V13) > 4);
+    assert!(run_scripts("rules-15", Rules::V14) > 8);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

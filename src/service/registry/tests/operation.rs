@@ -40,7 +40,12 @@ impl Script {
         self.ice_effects.append(&mut outcome.ice_effects);
         let verdict = match outcome.operation_verdicts.pop().map(|(_, verdict)| verdict) {
             None => "no verdict".to_owned(),
-            Some(Ok(OperationOutcome::PolicySet(policy))) => format!("set {}", describe(&policy)),
+            Some(Ok(OperationOutcome::PolicySet { policy, removed: 0 })) => {
+                format!("set {}", describe(&policy))
+            }
+            Some(Ok(OperationOutcome::PolicySet { policy, removed })) => {
+                format!("set {}, removed {removed}", describe(&policy))
+            }
             Some(Ok(OperationOutcome::PolicyDeleted(it))) => format!("deleted {}", describe(&it)),
             Some(Ok(outcome)) => format!("{outcome:?}"),
             Some(Err(refusal)) => format!("refused {refusal:?}"),
@@ -48,7 +53,11 @@ impl Script {
         Ok(format!("{}→ operator: {verdict}\n", self.effects(&outcome.applied)))
     }
 
-    fn apply_operation(&mut self, chain: ChainName, action: OperatorAction) -> ApplyOutcome {
+    pub(super) fn apply_operation(
+        &mut self,
+        chain: ChainName,
+        action: OperatorAction,
+    ) -> ApplyOutcome {
         let commands = vec![Command::Operate(Box::new(OperatorCommand::new(chain, 0, action)))];
         self.registry.apply_all(&Proposal { at: self.registry.now(), batch: None, commands })
     }

@@ -2,7 +2,8 @@
 
 use super::*;
 use crate::base::limits::{
-    BANS_MAX, REMOVALS_MAX, REPLACED_PER_USER_MAX, ROOM_BYTES_MAX, ROOM_STATE_BYTES_MAX,
+    BANS_MAX, KEPT_STATE_BYTES_MAX, REMOVALS_MAX, REPLACED_PER_USER_MAX, ROOM_BYTES_MAX,
+    ROOM_STATE_BYTES_MAX,
 };
 
 /// `user=NAME [size=N]` stands for a valid access token, `access=none` for an invalid one, and
@@ -26,12 +27,13 @@ pub(super) fn grants(args: &mut ArgumentConsumer<'_>) -> Result<Grants, Box<dyn 
 
 impl Script {
     /// `order state TEXT version=N`; `order close yes|no`; `order ban USER ban=SECONDS`; `order
-    /// unban USER`.
+    /// unban USER`. Each takes `[chain=NAME]`.
     pub(super) fn order(
         &mut self,
         args: &mut ArgumentConsumer<'_>,
     ) -> Result<String, Box<dyn Error>> {
         let (what, operand) = (args.next_pos().ok_or("what?")?, args.next_pos().ok_or("operand?")?);
+        let chain = args.take_key("chain").unwrap_or_default();
         let mut number = |key| args.take_key(key).unwrap_or_default().parse::<u64>();
         let (target, data) =
             (BanTarget::User(operand.into()), StateBytes(operand.as_bytes().into()));
@@ -43,12 +45,16 @@ impl Script {
             }
             _ => BackEndAction::Unban(target),
         };
-        Ok(format!("→ back end: {:?}\n", self.carry_out(action)))
+        Ok(format!("→ back end: {:?}\n", self.carry_out_in(chain, action)))
     }
 
     fn carry_out(&mut self, action: BackEndAction) -> Result<u64, RoomError> {
-        let commands =
-            vec![Command::Order(Box::new(BackEndCommand::new(ChainName::default(), 0, action)))];
+        self.carry_out_in("", action)
+    }
+
+    fn carry_out_in(&mut self, chain: &str, action: BackEndAction) -> Result<u64, RoomError> {
+        let order = BackEndCommand::new(ChainName(chain.into()), 0, action);
+        let commands = vec![Command::Order(Box::new(order))];
         let proposal = Proposal { at: self.registry.now(), batch: None, commands };
         self.registry.apply_all(&proposal).order_results[0].1
     }
@@ -112,6 +118,25 @@ impl Script {
         let session = request.session;
         self.apply(Command::SignIn(request));
         (session, self.registry.account_at(session).unwrap().client.0)
+    }
+
+    /// Lets the operator remove a new client of the default room.
+    fn remove_newcomer(&mut self, number: u32, ban_ms: u64) -> OperationVerdict {
+        let (_, member) = self.join_numbered(number, "", [10, 0, 0, 1]);
+        let action = OperatorAction::RemoveMember(Expulsion::new(member, String::new(), ban_ms));
+        self.apply_operation(ChainName::default(), action).operation_verdicts.remove(0).1
+    }
+
+    fn admits(&mut self, number: u32) -> bool {
+        let Command::SignIn(request) = numbered_sign_in(number) else { unreachable!("it is") };
+        let session = request.session;
+        self.apply(Command::SignIn(request));
+        self.registry.account_at(session).is_some()
+    }
+
+    fn wait(&mut self, ms: u64) -> Applied {
+        let at = self.registry.now().plus_ms(ms);
+        self.registry.apply(&Proposal { at, batch: None, commands: vec![Command::Tick] })
     }
 
     fn ask(&mut self, session: SessionId, action: MemberAction) -> Result<u64, RoomError> {
@@ -199,4 +224,73 @@ fn repeated_sign_ins_of_a_user_keep_bounded_replacement_records_and_no_bans() {
         (REPLACED_PER_USER_MAX as u64, 0)
     );
     registry.check().unwrap();
+}
+
+#[test]
+fn an_operators_ban_outlasts_any_number_of_removals() {
+    for (rules, holds) in [(Rules::V14, false), (Rules::V15, true)] {
+        let mut script = Script::new(rules);
+        script.remove_newcomer(0, 60_000).unwrap();
+        for number in 1..=2 * REMOVALS_MAX as u32 {
+            script.remove_newcomer(number, 0).unwrap();
+        }
+        assert_eq!(script.admits(0), !holds);
+        script.wait(60_000);
+        assert!(script.admits(0));
+        script.registry.check().unwrap();
+    }
+}
+
+#[test]
+fn a_ban_that_does_not_fit_is_refused_and_a_host_leaves_space_for_the_operator() {
+    let (mut script, max) = (Script::new(Rules::V15), BANS_MAX as u32);
+    let (host, _) = script.join_numbered(1000, "", [10, 0, 0, 1]);
+    for number in 0..=max {
+        let (_, member) = script.join_numbered(number, "", [10, 0, 0, 1]);
+        let order = |ban_ms| MemberAction::Remove(Expulsion::new(member, String::new(), ban_ms));
+        let result = script.ask(host, order(60_000));
+        assert_eq!(result, if number < max { Ok(0) } else { Err(RoomError::Full) });
+        assert_eq!(script.registry.totals().clients, 1 + u64::from(result.is_err()));
+        assert_eq!(script.ask(host, order(0)), Ok(0), "a removal without a ban always fits");
+    }
+    for number in 2000..2000 + max {
+        script.remove_newcomer(number, 60_000).unwrap();
+    }
+    assert_eq!(script.remove_newcomer(3000, 60_000), Err(OperationRefusal::TooManyBans));
+    assert_eq!(script.registry.totals().clients, 2);
+    assert!((0..max).chain(2000..2000 + max).all(|number| !script.admits(number)));
+    script.registry.check().unwrap();
+}
+
+#[test]
+fn only_another_kept_state_evicts_a_kept_state_and_the_oldest_goes_first() {
+    let (mut script, data) = (Script::new(Rules::V15), vec![0; ROOM_STATE_BYTES_MAX].into());
+    let write = BackEndAction::SetState { version: 0, data: StateBytes(data) };
+    let retention_ms = script.registry.policy().retention_ms;
+    let has_state = |script: &Script, name: &str| {
+        script.registry.room(&ChainName(name.into())).is_some_and(|it| it.state.version > 0)
+    };
+    let create = OperatorAction::CreatePolicy(PolicyFields::default());
+    script.apply_operation(ChainName("created".into()), create);
+    for name in ["created", "oldest"] {
+        script.carry_out_in(name, write.clone()).unwrap();
+    }
+    script.wait(1);
+    let fitting = KEPT_STATE_BYTES_MAX / (256 + ROOM_STATE_BYTES_MAX as u64);
+    for number in 1..fitting {
+        script.carry_out_in(&format!("game-{number}"), write.clone()).unwrap();
+    }
+    assert_eq!(script.wait(retention_ms).notes, []);
+    script.carry_out_in("newest", write).unwrap();
+    assert!(has_state(&script, "oldest"));
+
+    let events = Vec::from_iter(script.wait(retention_ms).notes.into_iter().map(|it| it.what));
+    assert_eq!(events, [EventKind::MadeRoom(Forgotten::State)]);
+    let names = ["oldest", "created", "game-1", "newest"];
+    assert_eq!(names.map(|name| has_state(&script, name)), [false, true, true, true]);
+    assert!(script.registry.kept_state_bytes() <= KEPT_STATE_BYTES_MAX);
+    let charged = script.registry.room(&ChainName("newest".into())).unwrap().source.holders();
+    let charged = charged.map(|holder| script.registry.index.rooms.bytes_of(holder)).max();
+    assert!(charged < Some(20_000), "kept states use up no source's quota");
+    script.registry.check().unwrap();
 }

@@ -73,7 +73,7 @@ impl Session {
         };
         let (applicant, secret) = (self.applicant(&request), request.secret);
         let relies_on_shared_token = token.is_none() && request.token.is_some();
-        let command = match self.check_access(&request, token) {
+        let command = match self.check_access(&request, keys, token) {
             Err(why) => {
                 // If the client was removed or replaced, tell it that instead. After a token error
                 // it would wait for a new token.
@@ -129,6 +129,7 @@ impl Session {
     fn check_access(
         &self,
         request: &SignIn,
+        keys: BoundKeys,
         token: Option<Secret>,
     ) -> Result<Option<(TokenAccess, Grants)>, AccessRefusal> {
         let options = self.server.rooms.options();
@@ -142,10 +143,19 @@ impl Session {
             None if has_shared_token() == Some(true) => return Ok(resume_only),
             None => Err(AccessRefusal::Missing),
         };
-        let may_resume = || self.read_replica(|it| Some(it.may_resume(&request.secret)));
+        // A program that starts with a bad token must be told, unless an earlier token has named
+        // its user. Otherwise it would run without a user, although it has passed a token.
+        let may_resume = |why: &AccessRefusal| {
+            self.read_replica(|it| {
+                let is_excused = *why == AccessRefusal::Missing
+                    || it.has_user(&request.secret)
+                    || it.continues_membership(request, Some(keys));
+                Some(is_excused && it.may_resume(&request.secret))
+            })
+        };
         let (outcome, access) = match verdict {
             Ok(access) => ("valid", Ok(Some(access))),
-            Err(_) if may_resume() == Some(true) => ("resumed", Ok(resume_only)),
+            Err(why) if may_resume(&why) == Some(true) => ("resumed", Ok(resume_only)),
             Err(why) => (why.as_str(), Err(why)),
         };
         self.server.metrics.access_tokens.with_label_values(&[outcome]).inc();

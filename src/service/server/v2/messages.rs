@@ -27,10 +27,12 @@ pub(super) fn refused(why: Refusal) -> ErrorReply {
             Some(part.as_str()),
             "another client uses this socket; try again when it is gone, or bind another one",
         ),
+        // One text for every cause, so that a stranger cannot probe which rooms exist.
         Refusal::BadToken => error_reply(
             Code::BadToken,
             Some("token"),
-            "no such chain takes clients with this token, or without one; ask its operator for it",
+            "the token is wrong or missing, or no room of this exact name, seats included, has a \
+             token; its operator sets one with `EMNetChain room create NAME --token-file FILE`",
         ),
         Refusal::ChainFull => {
             let text = "the chain has as many clients as it may; try again when one has left";

@@ -2,9 +2,9 @@
 //!
 //! The new cluster gets its own id and history id, so that old instances cannot join by mistake and
 //! undo the restore; the old raft ids count as removed. Backups of version 0.2.0 are accepted too.
-//! The restore acts as one more log entry in a new term, which sets the membership and closes all
-//! sessions. Their clients have the resume grace to reconnect, counted from when the new instance
-//! starts serving.
+//! The restore acts as one more log entry in a new term, which sets the membership, upgrades the
+//! rules and closes all sessions. Their clients have the resume grace to reconnect, counted from
+//! when the new instance starts serving.
 //!
 //! The directory is marked incomplete until the end, so an interrupted restore is refused.
 
@@ -23,7 +23,7 @@ use crate::{
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
         runtime,
     },
-    registry::Image,
+    registry::{Command, Image, Proposal, Rules},
     storage::{
         StorageError,
         data_dir::{self, Identity},
@@ -74,6 +74,10 @@ pub fn restore(
     let LoadedSnapshot { mut registry, at, check } = read(&RealDisk, from)?;
     let backup = Backup::new(&registry, &at, check);
     end_sessions(&mut registry);
+    // Nodes return as soon as the instance serves. Under the backup's rules, a node whose room's
+    // token is newer than the backup could be admitted among strangers.
+    let commands = vec![Command::Raise { rules: Rules::NEWEST }];
+    registry.apply(&Proposal { at: registry.now(), batch: None, commands });
     registry.leave_history_at(clock::unix_milliseconds());
     let random = || runtime::random().map_err(files::failed("generate an id for", data_dir));
     let (cluster, history) = (ClusterId(random()?), HistoryId(random()?));

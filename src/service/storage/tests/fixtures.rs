@@ -57,7 +57,7 @@ async fn a_backup_of_version_0_2_0_is_restored_as_a_new_history() {
         let store = stores.log.store();
         let registry = stores.view.read(Clone::clone);
         histories.insert(registry.history().unwrap());
-        assert_eq!(registry.rules(), Rules::FIRST);
+        assert_eq!(registry.rules(), Rules::NEWEST);
         assert_eq!(registry.instance(NEW_NODE).unwrap().store, Some(store));
         for old in (1..=3).map(InstanceId) {
             assert_eq!(registry.instance(old).unwrap().removed_by, Some(21), "{old:?}");

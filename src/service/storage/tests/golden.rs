@@ -244,6 +244,34 @@ fn golden_bytes_of_version_3() {
 }
 
 #[test]
+fn golden_bytes_of_version_15() {
+    use crate::registry::{Authority, Ban, BanTarget, Room, StateBytes, StateWriter, StoredState};
+
+    let mut page = crate::golden::Page::open("../rules-15/storage.txt");
+    for (name, writer, by) in [
+        ("host", StateWriter::Host, Authority::Operator),
+        ("back-end", StateWriter::BackEnd, Authority::Moderator),
+        ("granted", StateWriter::Granted, Authority::Host),
+    ] {
+        let (target, reason) = (BanTarget::User("ada".into()), "idle".to_owned());
+        let room = Room {
+            chain: terms().chain,
+            source: source(),
+            state: StoredState { version: 299, data: StateBytes([1].into()), request: 77, writer },
+            is_closed: true,
+            removals: Vec::new(),
+            empty_until: None,
+            is_held: false,
+            bans: vec![Ban { target, secret: None, reason, until: Timestamp(60_000), by }],
+            is_closed_by_moderator: true,
+            kept_until: Some(Timestamp(700_000)),
+        };
+        page.holds(&format!("record-room-{name}"), &(Serial(300), Record::Room(Box::new(room))));
+    }
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_14() {
     let mut page = crate::golden::Page::open("../rules-14/storage.txt");
     let kind = ChainKind::Plain;
@@ -310,6 +338,8 @@ fn golden_bytes_of_version_13() {
         empty_until: None,
         is_held: false,
         bans: Vec::new(),
+        is_closed_by_moderator: false,
+        kept_until: None,
     };
     page.holds("record-room", &(Serial(300), Record::Room(Box::new(room))));
     let mut grants = Grants::default();
@@ -425,8 +455,13 @@ fn golden_bytes_of_version_8() {
         run: Some(run),
         is_displacement: false,
     };
-    let ban =
-        Ban { target: BanTarget::Client(client), secret: Some(secret), reason: reason(), until };
+    let ban = Ban {
+        target: BanTarget::Client(client),
+        secret: Some(secret),
+        reason: reason(),
+        until,
+        by: <_>::default(),
+    };
     let room = Room {
         chain: chain.clone(),
         source: source(),
@@ -436,6 +471,8 @@ fn golden_bytes_of_version_8() {
         empty_until: None,
         is_held: true,
         bans: vec![ban],
+        is_closed_by_moderator: false,
+        kept_until: None,
     };
     page.holds("record-room", &(Serial(300), Record::Room(Box::new(room))));
     let attributes =
@@ -512,12 +549,19 @@ fn golden_bytes_of_rooms() {
     let room = Room {
         chain: chain.clone(),
         source: source(),
-        state: StoredState { version: 299, data: data.clone(), request: 77 },
+        state: StoredState {
+            version: 299,
+            data: data.clone(),
+            request: 77,
+            writer: <_>::default(),
+        },
         is_closed: true,
         removals: vec![removal],
         empty_until: Some(Timestamp(700_000)),
         is_held: false,
         bans: Vec::new(),
+        is_closed_by_moderator: false,
+        kept_until: None,
     };
     page.holds("record-room", &(Serial(300), Record::Room(Box::new(room))));
     let attributes = Attributes {

@@ -137,7 +137,7 @@ impl Metrics {
         let known: [(&IntCounterVec, &[&str]); _] = [
             (&self.links, &["again", "gather", "join", "repair"]),
             (&self.repairs, &["expired", "linked", "paired"]),
-            (&self.expired, &["answer", "ask", "client", "peer", "repair"]),
+            (&self.expired, &["answer", "ask", "client", "peer", "repair", "state"]),
             (&self.accepted, &["chain", "emnet", "http", "repair"]),
             (&self.accept_pauses, &["chain", "emnet", "http", "repair"]),
             (&self.udp_answered, &["stun", "text"]),
@@ -181,7 +181,7 @@ impl Metrics {
             (&self.peer_samples, &["answered", "off", "rate", "unavailable"]),
             (&self.member_signals, &["accepted", "delivered", "rate", "slow_reader", "unknown"]),
             (&self.v2_paths, &["direct", "relayed"]),
-            (&self.made_room, &["answer", "client", "peer", "wait"]),
+            (&self.made_room, &["answer", "client", "peer", "state", "wait"]),
             (&self.emnet_asks, &["found", "limited", "missed"]),
             (&self.http_tokens_refused, &["rate", "wrong"]),
             (&self.raft_connects, &["failed", "open"]),

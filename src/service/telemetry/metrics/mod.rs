@@ -133,6 +133,9 @@ metrics! {
     rooms: IntGauge = "emnetchain_rooms";
     /// The total size of all room data, as counted against its limit of 256 MiB.
     room_bytes: IntGauge = "emnetchain_room_bytes";
+    /// The total size of the states that are kept for 30 days, because a back end or a member with
+    /// the grant `write` has written them. At 64 MiB, each further state evicts the oldest.
+    kept_state_bytes: IntGauge = "emnetchain_kept_state_bytes";
     /// Sockets of legacy clients waiting for a partner after a RECONNECT.
     repairs_pending: IntGauge = "emnetchain_repairs_pending";
     /// EMNet entries in the registry: addresses that are stored under a six-digit id.
@@ -178,11 +181,11 @@ metrics! {
     /// Clients that have rejoined their chain after being cut off.
     clients_returned: IntCounter = "emnetchain_clients_returned_total";
     /// Registry records that expired, by kind: ask (pending CONNECT), repair (pending RECONNECT),
-    /// answer (result cached for retries), client, peer (EMNet entry).
+    /// answer (result cached for retries), client, peer (EMNet entry), state (kept for 30 days).
     expired: IntCounterVec = "emnetchain_expired_total" ["what"];
     /// Registry records evicted because a table was full or their source had reached its quota, by
     /// kind: client, wait (pending RECONNECT), answer (result cached for retries), peer (EMNet
-    /// entry).
+    /// entry), state (a room's state, before its 30 days were over).
     made_room: IntCounterVec = "emnetchain_made_room_total" ["what"];
     /// Requests and connections rejected, in any protocol, by reason. deploy/metrics.md explains
     /// each reason.

@@ -320,11 +320,15 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
         EventKind::Forgotten(Forgotten::Answer) => {
             "the result cached for its retries expired".to_owned()
         }
-        EventKind::Forgotten(Forgotten::Client | Forgotten::Peer) => "it expired".to_owned(),
+        EventKind::Forgotten(Forgotten::Client | Forgotten::Peer | Forgotten::State) => {
+            "it expired".to_owned()
+        }
         EventKind::MadeRoom(Forgotten::Answer) => {
             "the result cached for its retries was evicted".to_owned()
         }
-        EventKind::MadeRoom(Forgotten::Client | Forgotten::Peer) => "it was evicted".to_owned(),
+        EventKind::MadeRoom(Forgotten::Client | Forgotten::Peer | Forgotten::State) => {
+            "it was evicted".to_owned()
+        }
         EventKind::Joined => "it joined its chain at the tip".to_owned(),
         EventKind::Linked { by, waited_ms } => {
             let by = match by {
@@ -370,6 +374,7 @@ pub(super) fn of_room_refusal(look: RegistryAndLog<'_>, note: &RegistryEvent) ->
             "it was removed or banned"
         }
         RoomNotice::Replaced => "a newer node of its user has taken its seat",
+        RoomNotice::TokenChanged => "the room has got a new token",
         RoomNotice::TokenRequired => "it needs a valid access token",
         RoomNotice::Done { .. } | RoomNotice::Removed(_) => return None,
     };
@@ -380,8 +385,8 @@ fn of_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::AddressTaken(_) => "another client uses one of its sockets",
         Refusal::BadToken => {
-            "its token is missing or invalid for this chain, or the chain requires encryption \
-             or is strict"
+            "its token is missing or invalid for this chain, the chain has no token to check it \
+             against, or the chain requires encryption or is strict"
         }
         Refusal::ChainFull => "its chain has reached its limit of connected clients",
         Refusal::NotOwner => "one of its sockets belongs to another source address, or to a node",
