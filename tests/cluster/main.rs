@@ -25,6 +25,7 @@ mod moved_members;
 mod online_backup;
 mod operations;
 mod outages;
+mod private_rooms;
 mod runbook;
 mod shutdown;
 #[cfg(feature = "test-rules")]

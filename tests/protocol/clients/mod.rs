@@ -16,6 +16,7 @@ mod messaging;
 mod network;
 mod owed;
 mod queues;
+mod room_defaults;
 mod room_option;
 mod rooms;
 mod seats;
