@@ -122,6 +122,7 @@ fn answer_in(status: u16, body: &Value) -> Answer {
         200 => Answer::Done,
         _ if says("already has a join policy") => Answer::PolicyExists,
         _ if says("has no join policy") => Answer::NoPolicy,
+        _ if says("is private") => Answer::PrivateAndInUse,
         _ if says("legacy clients have no keys") => Answer::LegacyWithStrict,
         _ if says("has no such member") => Answer::NoSuchMember,
         _ => panic!("{status}: {text}"),

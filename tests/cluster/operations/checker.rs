@@ -72,11 +72,11 @@ fn a_change_may_miss_a_concurrent_change_but_not_an_earlier_change() {
             call(began, ended, set_max, policy(false, 5, true)),
         ]
     };
-    assert!(check(&history(4, 7, policy(true, 5, true))).is_ok());
-    assert!(check(&history(6, 7, policy(true, 5, true))).is_err(), "against real time");
-    let stale = history(6, 7, policy(true, 0, true));
+    assert!(check(&history(4, 7, policy(true, 5, false))).is_ok());
+    assert!(check(&history(6, 7, policy(true, 5, false))).is_err(), "against real time");
+    let stale = history(6, 7, policy(true, 0, false));
     assert_eq!(check(&stale).unwrap_err().began, 6);
-    assert!(check(&history(4, 7, policy(true, 0, true))).is_err(), "each has missed the other");
+    assert!(check(&history(4, 7, policy(true, 0, false))).is_err(), "each has missed the other");
 }
 
 #[test]
@@ -106,7 +106,9 @@ fn a_confirmed_ban_must_be_in_the_final_state() {
 #[test]
 fn an_unknown_outcome_takes_effect_at_most_once_and_not_before_its_call() {
     let fits = |began, is_admitted: [bool; 3]| {
-        let mut history = vec![create(), Call { request: set_token(1), began, answer: None }];
+        let private = Request::Create(Fields { token: Some(2), ..Fields::default() });
+        let create = call(1, 2, private, policy(true, 0, false));
+        let mut history = vec![create, Call { request: set_token(1), began, answer: None }];
         for (at, is_admitted) in [10, 20, 30].into_iter().zip(is_admitted) {
             let answer =
                 if is_admitted { Answer::Welcome { member: at } } else { Answer::BadToken };
@@ -119,4 +121,31 @@ fn an_unknown_outcome_takes_effect_at_most_once_and_not_before_its_call() {
     assert!(fits(3, [true, true, false]), "late");
     assert!(!fits(3, [false, true, true]), "the old state is back");
     assert!(!fits(15, [false, false, false]), "before the call");
+}
+
+#[test]
+fn a_private_chain_keeps_its_policy_exactly_while_it_may_have_a_client() {
+    let fits = |visit: Option<Option<Answer>>, deletion| {
+        let mut history = vec![
+            create(),
+            call(3, 4, set_token(1), policy(true, 0, false)),
+            call(7, 8, Request::Delete, deletion),
+        ];
+        let request = Request::Visit { token: 1 };
+        history.extend(visit.map(|it| Call { request, began: 5, answer: it.map(|it| (6, it)) }));
+        check(&history).is_ok()
+    };
+    let verdicts = |visit: Option<Option<Answer>>| {
+        [Answer::Deleted { had_token: true }, Answer::PrivateAndInUse]
+            .map(|it| fits(visit.clone(), it))
+    };
+    assert_eq!(verdicts(None), [true, false]);
+    assert_eq!(verdicts(Some(Some(Answer::Welcome { member: 1 }))), [false, true]);
+    assert_eq!(verdicts(Some(None)), [true, true], "a visit with an unknown outcome");
+}
+
+#[test]
+fn a_chain_without_a_token_must_refuse_a_visitors_token() {
+    let fits = |answer| check(&[create(), call(3, 4, Request::Visit { token: 1 }, answer)]).is_ok();
+    assert!(fits(Answer::BadToken) && !fits(Answer::Welcome { member: 1 }));
 }

@@ -112,7 +112,7 @@ fn a_change_at_a_lagging_follower_keeps_a_private_chain_private() {
     scene.at_leader(Request::Create(Fields::default()));
     let answer = scene.after_missing(Request::Change(token(1)), Request::Change(max(5)));
     assert_eq!(scene.at_leader(Request::Visit { token: 2 }), Answer::BadToken);
-    assert_eq!(answer, policy(true, 5, true));
+    assert_eq!(answer, policy(true, 5, false));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn concurrent_changes_of_different_fields_both_take_effect() {
     let scene = Scene::start("");
     scene.at_leader(Request::Create(Fields::default()));
     scene.while_behind(|| (), [token(1), max(5)].map(Request::Change), answer);
-    assert_eq!(scene.at_leader(Request::ReadPolicy), policy(true, 5, true));
+    assert_eq!(scene.at_leader(Request::ReadPolicy), policy(true, 5, false));
 }
 
 #[test]
@@ -194,6 +194,7 @@ fn a_lagging_follower_that_requires_access_tokens_refuses_a_withdrawn_shared_tok
     scene.at_leader(Request::Create(token(1)));
     assert!(is_welcome(&scene.at_leader(visit)));
     assert_eq!(scene.after_missing(Request::Change(token(0)), visit), Answer::BadToken);
+    // The new token removes the first visitor, so the policy can be deleted.
     scene.at_leader(Request::Change(token(1)));
     assert_eq!(scene.after_missing(Request::Delete, visit), Answer::BadToken);
 }

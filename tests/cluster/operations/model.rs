@@ -43,10 +43,9 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Returns whether a later answer could depend on this request, if its own answer is lost. A
-    /// client whose WELCOME is lost has an id that no request names.
+    /// Returns whether a later answer could depend on this request, if its own answer is lost.
     pub(super) fn matters_without_answer(self) -> bool {
-        !matches!(self, Self::Join { .. } | Self::Visit { .. } | Self::ReadPolicy | Self::ReadBans)
+        !matches!(self, Self::ReadPolicy | Self::ReadBans)
     }
 }
 
@@ -68,6 +67,7 @@ pub(super) enum Answer {
     Welcome { member: u64 },
     PolicyExists,
     NoPolicy,
+    PrivateAndInUse,
     LegacyWithStrict,
     NoSuchMember,
     Banned,
@@ -95,6 +95,10 @@ pub(super) struct Chain {
     policy: Option<Policy>,
     /// The user of each client that has a user.
     members: BTreeMap<u64, u64>,
+    /// The users that have a client, even if its WELCOME was lost.
+    users: BTreeSet<u64>,
+    /// Whether there is a client without a user.
+    has_visitor: bool,
     banned: BTreeSet<u64>,
 }
 
@@ -103,17 +107,18 @@ impl Chain {
     /// id, so the model takes that id from the answer that was `observed`.
     pub(super) fn apply(&mut self, request: Request, observed: Option<&Answer>) -> Answer {
         let policy = self.policy.unwrap_or_default();
-        let member = if let Some(Answer::Welcome { member }) = observed { *member } else { 0 };
+        let id = if let Some(Answer::Welcome { member }) = observed { Some(*member) } else { None };
+        let (member, is_in_use) = (id.unwrap_or(0), self.has_visitor || !self.users.is_empty());
         match request {
             Request::Create(_) if self.policy.is_some() => Answer::PolicyExists,
             Request::Create(fields) => {
-                let legacy = fields.token.unwrap_or(0) == 0;
-                self.set(Policy { legacy, ..Policy::default() }, fields)
+                self.set(Policy { legacy: true, ..Policy::default() }, fields)
             }
             Request::Change(_) | Request::Delete | Request::ReadPolicy if self.policy.is_none() => {
                 Answer::NoPolicy
             }
             Request::Change(fields) => self.set(policy, fields),
+            Request::Delete if policy.token != 0 && is_in_use => Answer::PrivateAndInUse,
             Request::Delete => {
                 self.policy = None;
                 Answer::Deleted { had_token: policy.token != 0 }
@@ -130,12 +135,16 @@ impl Chain {
             }
             Request::ReadBans => Answer::Bans(self.banned.clone()),
             Request::Join { user } if self.banned.contains(&user) => Answer::Banned,
-            Request::Visit { token } if ![0, token].contains(&policy.token) => Answer::BadToken,
+            Request::Visit { token } if token != policy.token => Answer::BadToken,
             Request::Join { user } => {
-                self.members.insert(member, user);
+                self.members.extend(id.map(|member| (member, user)));
+                self.users.insert(user);
                 Answer::Welcome { member }
             }
-            Request::Visit { .. } => Answer::Welcome { member },
+            Request::Visit { .. } => {
+                self.has_visitor = true;
+                Answer::Welcome { member }
+            }
         }
     }
 
@@ -143,17 +152,19 @@ impl Chain {
         let policy = Policy {
             token: fields.token.unwrap_or(before.token),
             max: fields.max.unwrap_or(before.max),
-            legacy: fields.legacy.unwrap_or(before.legacy),
+            legacy: fields.legacy.unwrap_or(before.legacy && fields.token.unwrap_or(0) == 0),
             strict: fields.strict.unwrap_or(before.strict),
         };
         if policy.strict && fields.legacy == Some(true) {
             return Answer::LegacyWithStrict;
         }
+        self.has_visitor &= [0, before.token].contains(&policy.token);
         self.policy.insert(policy).shown()
     }
 
     fn remove(&mut self, user: u64, bans: bool) -> Answer {
         self.members.retain(|_, of| *of != user);
+        self.users.remove(&user);
         self.banned.extend(bans.then_some(user));
         Answer::Done
     }
