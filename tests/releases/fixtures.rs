@@ -89,11 +89,11 @@ fn rules_for(fixture: &str) -> u32 {
 }
 
 #[test]
-fn the_backups_of_all_releases_serve() {
+fn the_backups_of_all_releases_serve_under_the_newest_rules() {
     for release in ["v0.2.0"].into_iter().chain(RELEASES) {
         let (service, _dir) =
             restore(Current, &fixture(release).join("chain.backup"), &SHORT_GRACE);
-        assert_eq!(read_status(&service, "/status")["rules"], rules_for(release), "{release}");
+        assert_eq!(read_status(&service, "/status")["rules"], Current.rules(), "{release}");
         assert_serves(&service);
     }
 }

@@ -155,13 +155,12 @@ fn a_policy_that_would_refuse_connected_clients_prints_a_warning() {
     };
     let _clients = [connect(1, 1), connect(2, 1)];
     for (words, expected) in [
-        (["create", "red", "--token-file", token], Some("BAD_TOKEN")),
+        (["create", "red", "--max", "3"], None),
         (["change", "red", "--token-file", "none"], None),
         (["change", "red", "--max", "1"], Some("CHAIN_FULL")),
         (["change", "red", "--max", "2"], None),
         (["change", "red", "--require-encryption", "true"], None),
         (["change", "red", "--strict", "yes"], None),
-        (["change", "red", "--token-file", token], Some("BAD_TOKEN")),
         (["create", "empty", "--token-file", token], None),
     ] {
         let (code, said) = run(&service, &[&["chain"], &words[..]].concat());
@@ -170,7 +169,8 @@ fn a_policy_that_would_refuse_connected_clients_prints_a_warning() {
         let mut both = warning.into_iter().zip(expected);
         assert!(both.all(|(line, code)| line.contains("(2)") && line.contains(code)), "{said}");
     }
-    assert!(connect(1, 2).1.contains("BAD_TOKEN"), "the warning is true");
+    assert_eq!(run(&service, &["chain", "change", "red", "--max", "1"]).0, 0);
+    assert!(connect(3, 1).1.contains("CHAIN_FULL"), "the limit holds");
 }
 
 #[test]

@@ -160,8 +160,8 @@ async fn the_grant_write_lets_a_member_save_by_compare_and_swap() {
     assert_eq!(server.set_state(0, 0, "stale").await, Err(RoomError::Conflict));
     assert_eq!(other.set_state(epoch, first, "x").await, Err(RoomError::NotHost));
     assert_eq!(server.set_closed(true).await, Err(RoomError::NotHost));
-    assert_eq!(host.set_state(epoch, 0, "stale").await, Err(RoomError::Conflict));
-    host.set_state(epoch, first, "the host too").await.unwrap();
+    assert_eq!(host.set_state(epoch, first, "the host's").await, Err(RoomError::Forbidden));
+    server.set_state(0, first, "saved again").await.unwrap();
     let members = other.members().await.unwrap();
     assert_eq!(Vec::from_iter(members.iter().map(|it| it.grants.write)), [false, true, false]);
 }

@@ -113,7 +113,7 @@ fn chain_drop_removes_clients_and_chain_delete_warns_of_a_public_room() {
     let token = dir.path().join("token");
     write_token(&token, "open-sesame");
     let operate = |words: &[&str]| run(&service, &[&["chain"], words].concat());
-    assert_eq!(operate(&["create", "red", "--token-file", token.to_str().unwrap()]).0, 0);
+    assert_eq!(operate(&["create", "red"]).0, 0);
 
     let (code, output) = operate(&["drop", "red"]);
     assert!(code == 0 && output.contains("removed 2 clients"), "{output}");
@@ -124,6 +124,7 @@ fn chain_drop_removes_clients_and_chain_delete_warns_of_a_public_room() {
     let (code, output) = operate(&["delete", "blue"]);
     assert!(code == 69 && output.contains("room drop"), "{output}");
 
+    assert_eq!(operate(&["change", "red", "--token-file", token.to_str().unwrap()]).0, 0);
     let (code, output) = operate(&["delete", "red"]);
     assert!(code == 0 && output.contains("WARNING: the room is public now"), "{output}");
     assert_eq!(operate(&["create", "red", "--max", "5"]).0, 0);

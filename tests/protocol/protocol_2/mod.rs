@@ -269,6 +269,7 @@ fn a_join_policy_enforces_its_token_and_size_limit_at_every_instance() {
     assert!(listed.contains("blue         yes    no      2          -"), "{listed}");
     let (code, told) = run(cluster.at(1), &["chain", "create", "blue"]);
     assert!(code == 69 && told.contains("room change"), "{told}");
+    rule(cluster.at(1), &["chain", "drop", "blue"]);
     rule(cluster.at(1), &["chain", "delete", "blue"]);
     let (_, answer) = sign_in(2, "blue", "open-sesame", 4);
     assert!(answer.contains("BAD_TOKEN"), "{answer}");
