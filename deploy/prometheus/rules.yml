@@ -390,6 +390,13 @@ groups:
           summary: "{{ $labels.job }}: {{ $value | humanizePercentage }} of {{ $labels.setting }} is in use"
           runbook: deploy/RUNBOOK.md#a-bound-is-near
 
+      - alert: EMNetChainStatesEvicted
+        expr: max by (job) (increase(emnetchain_made_room_total{what="state"}[1h])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the states of empty rooms are deleted before their 30 days are over"
+          runbook: deploy/RUNBOOK.md#states-are-evicted
+
       - alert: EMNetChainConnectionsNearBound
         expr: |
           sum by (job, instance) (emnetchain_connections{listener!="http"})

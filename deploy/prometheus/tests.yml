@@ -654,6 +654,24 @@ tests:
       - eval_time: 22m
         alertname: EMNetChainRegistryNearBound
 
+  - name: an evicted state alerts for an hour, and an evicted client does not
+    interval: 1m
+    input_series:
+      - {series: 'emnetchain_made_room_total{job="emnetchain",instance="a",what="state"}', values: '0x10 1x70'}
+      - {series: 'emnetchain_made_room_total{job="emnetchain",instance="a",what="client"}', values: '0+1x80'}
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: EMNetChainStatesEvicted
+      - eval_time: 13m
+        alertname: EMNetChainStatesEvicted
+        exp_alerts:
+          - exp_labels: {job: emnetchain, severity: warning}
+            exp_annotations:
+              summary: "emnetchain: the states of empty rooms are deleted before their 30 days are over"
+              runbook: deploy/RUNBOOK.md#states-are-evicted
+      - eval_time: 75m
+        alertname: EMNetChainStatesEvicted
+
   - name: client connections of all listeners count towards their bound, and HTTP does not
     interval: 1m
     input_series:
