@@ -403,7 +403,7 @@ pub(super) struct TokenArgs {
     /// On joining, replace the user's other nodes in the room
     #[arg(long)]
     pub(super) exclusive: bool,
-    /// May write the room's state without being the host
+    /// May write the room's state without being the host, and outranks the host
     #[arg(long)]
     pub(super) write: bool,
     /// How long the token is valid
@@ -480,7 +480,7 @@ pub(super) struct JoinPolicyArgs {
     /// Maximum connected protocol 2 clients; 0 for no limit
     #[arg(long, value_name = "COUNT", value_parser = u64::parse, allow_negative_numbers = true)]
     pub(super) max: Option<u64>,
-    /// Admit legacy clients [default: no if there is a token]
+    /// Admit legacy clients [default: no if --token-file sets a token]
     #[arg(long, value_name = "yes|no", value_parser = parse::yes_or_no, long_help = help::LEGACY)]
     pub(super) legacy: Option<bool>,
     /// Admit no plain JSON clients, which cannot encrypt [default: no]

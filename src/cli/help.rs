@@ -227,11 +227,14 @@ says why there is no link. --json also has each client's key, and the age of eac
 pub(super) const CHAIN_CREATE: &str = "\
 Create a room with a join policy. Without a policy, anybody who knows a room's name can join it.
 
-The service checks the policy whenever a node connects. So a connected node that the policy excludes
-stays in the room until it reconnects.";
+A token removes the room's present clients, except nodes that have joined with an access token. The
+state of a created room lasts until `room drop`.";
 
 pub(super) const CHAIN_DELETE: &str = "\
 Remove a room's join policy, including its token and size limit. Its clients stay in the room.
+
+This is refused while a room with a token has clients or a state, which strangers would then see.
+Remove them with `room drop`, or open the room with `room change --token-file none`.
 
 If the instances run with `--chains open`, anyone can then join. With `--chains listed`, the
 room is no longer listed, so new nodes are refused, and so are current nodes when they
@@ -239,9 +242,8 @@ reconnect. Nodes with a valid access token are still admitted.";
 
 pub(super) const CHAIN_TOKEN_FILE: &str = "\
 File with the shared token that clients must present, readable only by its owner. `none`
-means that no token is required. Clients that are already connected stay until they
-reconnect, for example after an instance restarts. They are then refused unless they
-have this token or a valid access token.";
+means that no token is required. A new token removes the room's present clients, except
+nodes that have joined with an access token.";
 
 pub(super) const GRACE: &str = "\
 Keep this node's membership, and its role as host, while it is unreachable for up to
@@ -251,9 +253,8 @@ and when it is back.";
 
 pub(super) const LEGACY: &str = "\
 Admit legacy clients. They cannot present a token, so `yes` lets them join without it.
-`room change` keeps this setting, so add `--legacy no` when you make a room private. A
-refused legacy client gets no response, because its protocol has no error messages.
-[default: no if there is a token]";
+`no` also removes those that are in the room. A refused legacy client gets no response,
+because its protocol has no error messages. [default: no if --token-file sets a token]";
 
 pub(super) const NODE: &str = "\
 Join a room as its newest node and stay until Ctrl-C.

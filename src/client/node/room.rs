@@ -97,8 +97,9 @@ impl NodeSender {
     ///
     /// # Errors
     /// [`RoomError::NotHost`] if this node is not the host in that epoch, and
-    /// [`RoomError::Conflict`] if the state has another version by now. [`RoomError`] lists the
-    /// other errors.
+    /// [`RoomError::Conflict`] if the state has another version by now. Once a member with `write`
+    /// has written the state, a host without it gets [`RoomError::Forbidden`]. [`RoomError`] lists
+    /// the other errors.
     ///
     /// # Examples
     /// ```no_run
