@@ -229,7 +229,7 @@ class Node(_NodeBase):
     leaves, is removed, or has been out of reach for 30 seconds. It gets each message once, in the
     order in which the sender sent it. If a member does miss a message, it gets a `Gap`, and the
     sender's first `flush` after learning of the loss raises. There is no `Gap` if a sender crashes
-    before its last messages reach anyone, or if all members that held them leave before the member
+    before its last messages reach anyone, or if all members that held them crash before the member
     returns.
 
     Keep reading events. A node with 32 MiB of unread events slows the senders down, and if it then
