@@ -21,7 +21,7 @@ x-instance: &instance
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 20s
-  mem_limit: 4g
+  mem_limit: 5g
   tmpfs: ["/tmp:mode=1777"]
   network_mode: host
   extra_hosts: ["emnetchain-1:127.0.0.1", "emnetchain-2:127.0.0.2", "emnetchain-3:127.0.0.3"]

@@ -108,7 +108,7 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: 250m, memory: 256Mi}
-            limits: {memory: 4Gi}
+            limits: {memory: 5Gi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

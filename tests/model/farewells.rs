@@ -1,4 +1,4 @@
-//! A model of farewells: a second implementation of rule 50. It keeps every message of every
+//! A model of farewells: a second implementation of rule 46. It keeps every message of every
 //! farewell, and checks that a client is told of each, unless a newer forgotten message stands for
 //! it.
 
@@ -13,11 +13,12 @@ use emnetchain_common::base::{
         Timestamp,
     },
 };
+use emnetchain_fuzz::memory::allocated;
 use emnetchain_service::registry::{
     Command, Farewell, Profile, Proposal, Registry, Rules, SecretHash, Serial, SignIn,
 };
 
-use crate::TestRng;
+use crate::{TestRng, memory::budget};
 
 /// The clock starts late, so that every message has a date.
 const START_MS: u64 = 100_000;
@@ -172,4 +173,20 @@ fn earlier_rules_ignore_a_farewell() {
     let message = HeldMessage { log: 1, sender: client, to: None, count: 1, age_ms: 0 };
     world.say_farewell(client, vec![message]);
     assert_eq!(world.registry, before);
+}
+
+/// The budget has 20 % for the allocator's overhead.
+#[test]
+fn a_full_list_fits_its_documented_budget() {
+    let mut world = World::new(Rules::V15);
+    world.join();
+    world.join();
+    let session = *world.clients.values().next().unwrap();
+    let message = |log| HeldMessage { log, sender: 1, to: None, count: 1, age_ms: 0 };
+    let held = Vec::from_iter((0..17).map(message));
+    world.apply(Command::Farewell(Box::new(Farewell { session, held })));
+    let before = allocated();
+    let copy = Box::new(world.registry.farewells_of(&room()).unwrap().clone());
+    let (record, index_entry) = (u64::try_from(allocated() - before).unwrap(), 250);
+    assert!(copy.forgotten.is_some() && (record + index_entry) * 6 / 5 <= budget("farewells"));
 }

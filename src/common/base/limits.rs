@@ -127,7 +127,7 @@ pub const GRACE_MAX: Duration = Duration::from_secs(30);
 pub const PRESENCE_WALK_MAX: usize = 64;
 
 /// The most messages that the service remembers from the farewells of one room, one for each sender
-/// and recipient. They take about as much memory as one client.
+/// and recipient. `deploy/sizing.md` counts them for each client.
 pub const FAREWELL_MESSAGES_MAX: usize = 16;
 
 /// The most members in one page of a member list.

@@ -1,4 +1,4 @@
-//! The command and the record of rule 50: what the nodes of a room held when they ended.
+//! The command and the record of rule 46: what the nodes of a room held when they ended.
 
 use serde::{Deserialize, Serialize};
 

@@ -268,7 +268,7 @@ pub struct Attributes {
     /// Its last successful change of the room.
     #[serde(with = "codec::Since::<10>")]
     pub receipt: Option<Box<ChangeReceipt>>,
-    /// The number of the room's last farewell before its program restarted, or else 0 (rule 50).
+    /// The number of the room's last farewell before its program restarted, or else 0 (rule 46).
     #[serde(with = "codec::Since::<15>")]
     pub last_skipped_farewell: Serial,
 }

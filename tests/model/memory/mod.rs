@@ -7,6 +7,8 @@ mod driver;
 mod heap;
 mod sizing;
 
+pub(crate) use self::sizing::budget;
+
 use emnetchain_fuzz::memory as allocator;
 
 #[global_allocator]

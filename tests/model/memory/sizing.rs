@@ -46,7 +46,7 @@ fn the_table_limits_of_each_manifest_fit_its_memory_limit() {
             let (bound, _) = number_after(&manifest, &format!("EMNETCHAIN_{}", key.to_uppercase()));
             assert_eq!(bound, documented::<u64>(key, 4), "{name} and sizing.md differ on {key}");
             let beside = match key {
-                "clients_max" => with_copies("user and data"),
+                "clients_max" => with_copies("user and data") + with_copies("farewells"),
                 "connections_max" => with_copies("unfinished write"),
                 _ => 0,
             };

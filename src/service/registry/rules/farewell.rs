@@ -1,4 +1,4 @@
-//! Remembers which messages the nodes of a room held when they ended (rule 50).
+//! Remembers which messages the nodes of a room held when they ended (rule 46).
 //!
 //! The registry cannot know who has missed a message. It keeps one short list for the whole room,
 //! and each node compares that list with its own logs. So the cost of a farewell does not grow with
