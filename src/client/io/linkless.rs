@@ -104,6 +104,11 @@ impl LinklessNodes {
         let (reporter, mut inputs) = mpsc::channel(16);
         let mut connections = BTreeMap::new();
         let handshakes = SlowHandshakes::default();
+        let destination = |to, tried, is_v4, secret| {
+            let (tls, handshakes) = (tls.clone(), handshakes.clone());
+            let resolver = self.resolver.clone();
+            Destination { to, tried, resolver, is_v4, tls, secret, proxy: None, handshakes }
+        };
         let mut was_ready = false;
         loop {
             let (actions, mut deadline) = core.drive(clock::now());
@@ -111,19 +116,7 @@ impl LinklessNodes {
                 #[expect(clippy::wildcard_enum_match_arm, reason = "other actions are for links")]
                 match action {
                     Action::Connect { connection, to, tried, is_v4, has_token, request } => {
-                        let (tls, resolver) = (tls.clone(), self.resolver.clone());
-                        let handshakes = handshakes.clone();
-                        let (secret, proxy) = (url.plaintext_secret(has_token), None);
-                        let to = Destination {
-                            to,
-                            tried,
-                            resolver,
-                            is_v4,
-                            tls,
-                            secret,
-                            proxy,
-                            handshakes,
-                        };
+                        let to = destination(to, tried, is_v4, url.plaintext_secret(has_token));
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }

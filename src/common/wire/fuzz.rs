@@ -246,6 +246,7 @@ fn ice() {
             V2Request::Room(request) => {
                 return super::room::request_lines(request.id, &request.action).pop();
             }
+            V2Request::Farewell(held) => return Some(super::farewell::farewell_line(held)),
             V2Request::Basic(_) => return None,
         };
         Some(json.to_string())

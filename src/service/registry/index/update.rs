@@ -1,6 +1,8 @@
 //! Updates the indexes when a record changes. Each index entry is a function of one record, so only
 //! the entries that differ are touched.
 
+use std::collections::BTreeMap;
+
 use super::{Index, path::ClientFlags, sockets::sockets_of};
 use crate::{
     base::ids::{Part, RepairId},
@@ -43,6 +45,7 @@ impl Index {
         old: Option<&Record>,
         new: Option<&Record>,
     ) {
+        let kept = new.map(|_| serial);
         match old.or(new) {
             Some(Record::Client(client)) => {
                 self.note_change(&client.chain);
@@ -82,19 +85,10 @@ impl Index {
             // The indexed fields of the remaining kinds never change, so only insertions and
             // removals matter.
             Some(Record::Replaced(node)) => self.rooms.change_replaced(serial, node, new.is_some()),
-            Some(Record::Farewells(farewells)) => {
-                let chain = farewells.chain.clone();
-                match new {
-                    Some(_) => self.farewells.insert(chain, serial),
-                    None => self.farewells.remove(&chain),
-                };
-            }
+            Some(Record::Farewells(it)) => set_entry(&mut self.farewells, it.chain.clone(), kept),
             Some(Record::Answer(answer)) => {
                 let key = (answer.socket, answer.source, answer.id.clone());
-                match new {
-                    Some(_) => self.answers.insert(key, serial),
-                    None => self.answers.remove(&key),
-                };
+                set_entry(&mut self.answers, key, kept);
                 let named = (answer.partner.endpoint(), serial);
                 match (old, new) {
                     (None, Some(_)) => self.answers_by_partner.insert(named),
@@ -102,19 +96,8 @@ impl Index {
                     (Some(_), Some(_)) | (None, None) => {}
                 }
             }
-            Some(Record::Peer(peer)) => {
-                match new {
-                    Some(_) => self.peers.insert(peer.id, serial),
-                    None => self.peers.remove(&peer.id),
-                };
-            }
-            Some(Record::Terms(terms)) => {
-                let chain = terms.chain.clone();
-                match new {
-                    Some(_) => self.terms.insert(chain, serial),
-                    None => self.terms.remove(&chain),
-                };
-            }
+            Some(Record::Peer(peer)) => set_entry(&mut self.peers, peer.id, kept),
+            Some(Record::Terms(terms)) => set_entry(&mut self.terms, terms.chain.clone(), kept),
             None => {}
         }
     }
@@ -271,4 +254,12 @@ fn flags_of(client: &Client) -> ClientFlags {
         asks: asks.map(|ask| ask.is_some()),
         hold_downs: asks.into_iter().flatten().filter(|ask| holds_down(ask)).count() as u64,
     }
+}
+
+/// Maps a key to a record's serial, or removes the key if the record is gone.
+fn set_entry<K: Ord>(map: &mut BTreeMap<K, Serial>, key: K, serial: Option<Serial>) {
+    match serial {
+        Some(serial) => map.insert(key, serial),
+        None => map.remove(&key),
+    };
 }

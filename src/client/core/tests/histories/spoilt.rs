@@ -538,6 +538,6 @@ fn a_named_gap_drops_an_available_message_unless_an_ended_process_explains_it() 
     assert!(has_breach(&record, Breach::Dropped));
     record.has_small_tables = true;
     assert!(!has_breach(&record, Breach::Dropped));
-    record.lives[1].sent.clear();
+    record.lives[1].sent[0].at = 20 * SECOND;
     assert!(has_breach(&record, Breach::Dropped));
 }
