@@ -403,7 +403,7 @@ pub(super) struct TokenArgs {
     /// On joining, replace the user's other nodes in the room
     #[arg(long)]
     pub(super) exclusive: bool,
-    /// May write the room's state without being the host, and outranks the host
+    /// May always write the room's state, and outranks the host
     #[arg(long)]
     pub(super) write: bool,
     /// How long the token is valid

@@ -283,7 +283,7 @@ impl Core {
         match self.shutdown.poll_step(is_drained, has_session, self.service.is_joining(), self.now)
         {
             Some(ShutdownStep::SayGoodbye(mode)) => {
-                self.service.say_goodbye(mode, self.messaging.held_messages());
+                self.service.say_goodbye(mode == CloseMode::Leave, self.messaging.held_messages());
             }
             Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
             Some(ShutdownStep::Stop) => {

@@ -350,7 +350,10 @@ fn nodes_prove_themselves_and_so_does_the_service() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     let output = command.args(["node", &url, "--ca", &certificate]).finish();
     let told = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(69) && told.contains("ask its operator"), "{told}");
+    assert!(
+        output.status.code() == Some(69) && told.contains("token is wrong or missing"),
+        "{told}"
+    );
 }
 
 #[test]

@@ -1,6 +1,7 @@
 """Forks, interruptions, timeouts and options that the service would refuse."""
 
 import asyncio
+import os
 import signal
 import sys
 import traceback
@@ -216,7 +217,14 @@ class Options(WheelCase):
         name, data, secret = "あ" * 10 + "\0\n", "x" * 256, self.directory / "secret"
         secret.write_text(f"\ufeff{'-_aZ' * 16}\r\n", "utf-8")
         options = {"name": name, "data": data, "token": "x" * 128 + "\n", "secret_file": secret}
-        node = await self.node(await self.service(), **options)
+        url, token = await self.service(), self.directory / "token"
+        token.touch(0o600)
+        token.write_text(options["token"])
+        command = ["env", f"EMNETCHAIN_DATA_DIR={self.directory / 'data'}"]
+        command += [os.environ["EMNETCHAIN_BINARY"], "room", "create", "default"]
+        create = await self.spawn(*command, "--token-file", token)
+        self.assertEqual(await bounded(create.wait()), 0)
+        node = await self.node(url, **options)
         self.assertEqual([it.data for it in await bounded(node.members())], [data])
 
     async def test_a_malformed_secret_is_an_error_on_joining_and_is_not_shown(self):

@@ -23,11 +23,11 @@ fn connect(number: u16, changes: &Value) -> String {
     identified(&connect)
 }
 
-/// Joins nodes 1 and 2. Returns them, and the number of their link.
-fn pair(services: [&Service; 2]) -> ([Asker; 2], u64) {
+/// Joins nodes 1 and 2 with this token. Returns them, and the number of their link.
+fn pair(services: [&Service; 2], token: &str) -> ([Asker; 2], u64) {
     let mut nodes = [1, 2].map(|number| {
         let at = services[usize::from(number) - 1].chain();
-        let mut node = Asker(Client::say(at, connect(number, &json!({}))));
+        let mut node = Asker(Client::say(at, connect(number, &json!({"token": token}))));
         node.next("WELCOME");
         node
     });
@@ -51,7 +51,7 @@ fn expect_shared(grants: &[Value; 2]) {
 #[test]
 fn only_the_ends_of_a_link_get_its_shared_grant() {
     let (service, _dir) = start(&[]);
-    let ([mut first, mut second], link) = pair([&service; 2]);
+    let ([mut first, mut second], link) = pair([&service; 2], "");
     expect_shared(&[ask(&mut first, "head", link), ask(&mut second, "tail", link)]);
     let mut stranger = Asker::join(&service);
     for grant in [ask(&mut stranger, "tail", link), ask(&mut second, "head", link)] {
@@ -66,7 +66,7 @@ fn instances_sharing_an_external_relay_agree_on_grant_ids() {
     write_secret(&secret, "shared with coturn\n");
     let flags = ["--relay", "external", "--relay-addresses", "127.0.0.9", "--relay-secret-file"];
     let cluster = Cluster::start(&[&flags[..], &[secret.to_str().unwrap()]].concat());
-    let ([mut first, mut second], link) = pair([cluster.at(1), cluster.at(2)]);
+    let ([mut first, mut second], link) = pair([cluster.at(1), cluster.at(2)], "");
     let [head, tail] = [ask(&mut first, "head", link), ask(&mut second, "tail", link)];
     assert!(head["id"].is_u64() && head["id"] == tail["id"] && head["peeraddr"].is_null());
     assert_ne!(head["user"], tail["user"]);
@@ -80,7 +80,7 @@ fn without_a_quorum_a_known_node_gets_a_grant_and_a_stranger_none() {
     write_secret(&token, TOKEN);
     let create = ["chain", "create", "red", "--token-file", token.to_str().unwrap()];
     assert_eq!(run(cluster.at(1), &create).0, 0);
-    let (_nodes, link) = pair([cluster.at(3); 2]);
+    let (_nodes, link) = pair([cluster.at(3); 2], TOKEN);
     cluster.kill(1);
     cluster.kill(2);
     let resume = |number, mut changes: Value| {

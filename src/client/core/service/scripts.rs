@@ -16,10 +16,7 @@ use goldenscript::{Command, Context};
 use super::*;
 use crate::{
     base::clock,
-    client::{
-        core::{CloseMode, action::ConnectionId},
-        event::LinkPath,
-    },
+    client::{core::action::ConnectionId, event::LinkPath},
     wire::{Decoder, Dialect},
 };
 
@@ -69,7 +66,7 @@ impl goldenscript::Runner for Script {
             "distrusted" => self.client().handle_rejection(connection, Trouble::new(next()?)),
             "closed" => self.client().handle_disconnected(connection, None),
             "failed" => self.client().handle_disconnected(connection, Some(next()?)),
-            "leave" => self.client().say_goodbye(CloseMode::Leave, Vec::new()),
+            "leave" => self.client().say_goodbye(true, Vec::new()),
             "wait" => self.wait(Duration::from_secs_f64(next()?.parse()?)),
             "up" => self.client().handle_link_path(part(next()?), LinkPath::Direct),
             "down" => self.client().handle_link_closed(part(next()?)),

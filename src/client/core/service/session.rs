@@ -17,7 +17,7 @@ use crate::{
         sanitise::plain,
     },
     client::{
-        core::{CloseMode, action::ConnectionId, channel::LinkRequest},
+        core::{action::ConnectionId, channel::LinkRequest},
         event::{LinkPath, PeerInfo, Trouble},
         url::HostPort,
     },
@@ -479,9 +479,9 @@ impl ServiceClient {
     }
 
     /// Sends the node's last requests, which [`ServiceEvent::Bye`] answers.
-    pub(crate) fn say_goodbye(&mut self, mode: CloseMode, held: Vec<HeldMessage>) {
+    pub(crate) fn say_goodbye(&mut self, is_leaving: bool, held: Vec<HeldMessage>) {
         // FAREWELL has no answer of its own, but the answer to the next request follows its commit.
-        let last = if mode == CloseMode::Leave { NodeRequest::Leave } else { NodeRequest::Status };
+        let last = if is_leaving { NodeRequest::Leave } else { NodeRequest::Status };
         let farewell = if held.is_empty() { String::new() } else { farewell_line(held) };
         self.send_request(farewell + &last.encode());
     }

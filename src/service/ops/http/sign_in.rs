@@ -2,12 +2,11 @@
 //! page is denied.
 
 use axum::{
-    extract::Request,
     http::{StatusCode, header},
     response::Response,
 };
 
-use super::{access::would_expose_token, no_store};
+use super::no_store;
 
 /// The form's Content Security Policy; it allows no scripts.
 const FORM_POLICY: &str = "default-src 'none'; style-src 'self'; base-uri 'none'; \
@@ -18,8 +17,8 @@ const NEEDS_TLS: &str = "<p>The admin token is not sent without TLS over a publi
     plaintext.</p>";
 
 /// Like [`form`], but withholds the form if the token would cross a public network without TLS.
-pub(super) fn ask(request: &Request, status: StatusCode, why: &str) -> Response {
-    if would_expose_token(request) { page(status, why, NEEDS_TLS) } else { form(status, why) }
+pub(super) fn ask(is_exposed: bool, status: StatusCode, why: &str) -> Response {
+    if is_exposed { page(status, why, NEEDS_TLS) } else { form(status, why) }
 }
 
 /// Returns a page with the notice `why` and the form.

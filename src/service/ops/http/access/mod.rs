@@ -232,7 +232,7 @@ pub(super) async fn authorise(
             let why = denial.describe(token.is_local(), UserAgent::of(request.headers()));
             let why = refusal.map(|it| format!("{it}; or else: ")).unwrap_or_default() + &why;
             if route == "/" && request.method() != Method::POST {
-                return sign_in::ask(&request, StatusCode::FORBIDDEN, &why);
+                return sign_in::ask(would_expose_token(&request), StatusCode::FORBIDDEN, &why);
             }
             let mut response = json::error_response(StatusCode::FORBIDDEN, why);
             if let Some(file) = token.file_header().filter(|_| facts.is_direct()) {

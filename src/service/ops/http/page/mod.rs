@@ -65,7 +65,8 @@ struct SignInForm {
 
 /// Shows the form on request, for a user who already has access but wants to see repair ids.
 async fn form(request: Request) -> Response {
-    sign_in::ask(&request, StatusCode::OK, "sign in with the admin token to see repair ids")
+    let is_exposed = access::would_expose_token(&request);
+    sign_in::ask(is_exposed, StatusCode::OK, "sign in with the admin token to see repair ids")
 }
 
 /// Exchanges the token in the form for a cookie.
