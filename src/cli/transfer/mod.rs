@@ -1,5 +1,5 @@
 //! `EMNetChain send` and `EMNetChain receive`, on the public API of [`emnetchain_client::client`].
-//! `proto-docs/protocol/transfer.md` has the protocol.
+//! `src/cli/transfer/protocol.md` has the protocol.
 //!
 //! The sender broadcasts an offer, and then the blocks that receivers ask for. Both sides repeat
 //! their state every second, so the first pass, a late start and a resumption are the same case.

@@ -101,7 +101,7 @@ impl Scene {
         receiver
     }
 
-    /// Joins with a node from which a test sends raw messages of `proto-docs/protocol/transfer.md`.
+    /// Joins with a node from which a test sends raw messages of `src/cli/transfer/protocol.md`.
     fn peer(&self) -> BlockingNode {
         let node = Node::builder(&self.url()).join_blocking().unwrap();
         assert!(node.linked(PATIENCE));
