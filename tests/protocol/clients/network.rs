@@ -116,7 +116,7 @@ fn messages_of_a_replaced_node_are_dropped_even_if_it_cannot_reach_the_service()
     (2..=5).for_each(|site| _ = net.add(site, Access::Home));
     let join = |site, user| {
         let token = sign(json!({"chain": "default", "sub": user, "emnet": {"exclusive": true}}));
-        let builder = client::Node::builder(&net.ip(1).to_string()).access_token(token);
+        let builder = client::Node::builder(&format!("{}?insecure", net.ip(1))).access_token(token);
         let node = net.host(site).within(|| builder.join_blocking()).unwrap();
         let id = eventually("it has joined", || node.id());
         (node, id)
