@@ -383,10 +383,17 @@ fn a_message_and_a_flush_may_take_seconds_only_after_a_fault() {
 
 #[test]
 #[ignore = "slow"]
-fn a_departed_senders_message_may_be_missed_silently_only_if_its_readers_are_gone_too() {
-    for (exit, is_silent) in [("", true), ("20 a leave", false)] {
+fn a_departed_senders_message_may_be_missed_silently_only_if_all_its_holders_have_crashed() {
+    for (exits, is_silent) in [
+        ("12 c leave", true),
+        ("12 c kill", true),
+        ("12 c leave; 20 a leave", true),
+        ("12 c leave; 20 a kill", true),
+        ("12 c kill; 20 a leave", true),
+        ("12 c kill; 20 a kill", false),
+    ] {
         let mut record = expect_kept(&Script::parse(&format!(
-            "0 a start; 0 b start; 2 b suspend 60; 10 c start; 11 c send all 9; 12 c leave; {exit}"
+            "0 a start; 0 b start; 2 b suspend 60; 10 c start; 11 c send all 9; {exits}"
         )))
         .record;
         record.lives[1].seen.retain(|(_, seen)| !matches!(seen, Seen::Gap(_)));
@@ -530,14 +537,16 @@ fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_
 #[test]
 #[ignore = "slow"]
 fn a_named_gap_drops_an_available_message_unless_an_ended_process_explains_it() {
-    let steps = "0 a start; 0 b start; 1 b send all 9; 2 b kill; 3 b start; 40 b cut 10; \
-        45 b send all 9; 46 a leave";
-    let mut record = expect_kept(&Script::parse(steps)).record;
-    let gap = Seen::Gap(record.lives[1].id);
-    record.lives[0].seen.push((45_500, gap));
-    assert!(has_breach(&record, Breach::Dropped));
-    record.has_small_tables = true;
-    assert!(!has_breach(&record, Breach::Dropped));
-    record.lives[1].sent[0].at = 20 * SECOND;
-    assert!(has_breach(&record, Breach::Dropped));
+    for (sent_at, has_small_tables, is_drop) in
+        [(1, true, false), (1, false, true), (20, true, true)]
+    {
+        let steps = format!(
+            "0 a start; 0 b start; {sent_at} b send all 9; 22 b kill; 24 b start; 40 b cut 10; \
+            45 b send all 9; 46 a leave"
+        );
+        let mut record = Record { has_small_tables, ..expect_kept(&Script::parse(&steps)).record };
+        let gap = Seen::Gap(record.lives[1].id);
+        record.lives[0].seen.push((45_500, gap));
+        assert_eq!(has_breach(&record, Breach::Dropped), is_drop);
+    }
 }
