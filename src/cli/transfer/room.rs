@@ -11,7 +11,7 @@ use emnetchain_common::base::{
     sanitise::plain,
 };
 
-use crate::cli::{args::JoinArgs, failure::Failure};
+use crate::cli::{args::JoinArgs, failure::Failure, random_id};
 
 /// Begins a secret part. Digits alone could be a commit's hash, or another public value.
 const MARK: &str = "secret-";
@@ -50,10 +50,7 @@ impl TransferRoom {
         if self.is_private() {
             return Ok(self);
         }
-        let mut random = [0; DIGITS / 2];
-        getrandom::fill(&mut random)
-            .map_err(|error| Failure::internal(format!("cannot generate random bytes: {error}")))?;
-        let name = with_secret_part(&self.name, u128::from_be_bytes(random));
+        let name = with_secret_part(&self.name, random_id()?);
         let urls = self.join.url.to_string_lossy();
         let urls = Vec::from_iter(urls.split(',').map(|url| with_room(url, &name)));
         self.join.url = urls.join(",").into();
