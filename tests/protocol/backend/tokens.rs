@@ -1,11 +1,11 @@
 //! A token's audience and expiry, the time at which grants change, and key files that are not text.
 
-use std::fs;
+use std::{fs, process::Stdio};
 
 use emnetchain_common::base::clock;
 
 use super::*;
-use crate::support::Finish as _;
+use crate::support::{Finish as _, output_of};
 
 fn status_with(service: &Service, token: &str) -> u16 {
     Reply::to(service.address("HTTP"), "GET /api/v1/room?chain=blue", token, "", &Value::Null)
@@ -25,7 +25,18 @@ fn access_keys_refuse_a_newcomer_without_a_token_unless_tokens_are_optional() {
         let (service, _dir) = start(flags);
         join(&service, 1, "blue", "ada").unwrap();
         let url = format!("emnet://{}/red", service.chain());
-        let output = program().args(["node", &url, "--stdin"]).env_clear().finish();
+        let mut node = program();
+        node.args(["node", &url, "--stdin"]).env_clear().stdin(Stdio::piped());
+        let mut node = node.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // At the end of its input the node leaves, even if the service has not answered yet.
+        if is_optional {
+            eventually("the node has joined", || {
+                let (_, rooms) = run(&service, &["room", "list"]);
+                rooms.split_whitespace().any(|word| word == "red").then_some(())
+            });
+            drop(node.stdin.take());
+        }
+        let output = output_of(node);
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert_eq!(output.status.success(), is_optional, "{said}");
         assert_eq!(said.contains("requires an access token"), !is_optional, "{said}");
