@@ -354,7 +354,7 @@ impl Generator {
                 }
                 Effect::Tell { then, .. } => *then == AfterSend::Close,
                 Effect::Release { .. } => true,
-                Effect::Refuse { .. } => false,
+                _ => false,
             };
             if closed {
                 self.forget(effect.session());

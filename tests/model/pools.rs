@@ -15,9 +15,9 @@ use emnetchain_common::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr, Timestamp,
 };
 use emnetchain_service::registry::{
-    ApplyOutcome, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command,
+    Applied, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command, Effect,
     Expulsion, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry, RoomNotice, Rules,
-    SecretHash, Serial, SessionEffect, SignIn, TokenAccess,
+    SecretHash, Serial, SignIn, TokenAccess,
 };
 
 use crate::{TestRng, mirror::Mirror, rooms::welcome_in};
@@ -66,9 +66,9 @@ struct World {
 }
 
 impl World {
-    fn apply(&mut self, command: Command) -> ApplyOutcome {
+    fn apply(&mut self, command: Command) -> Applied {
         let (at, commands) = (Timestamp(self.now), vec![command]);
-        let outcome = self.registry.apply_all(&Proposal { at, batch: None, commands });
+        let outcome = self.registry.apply(&Proposal { at, batch: None, commands });
         outcome.feed.iter().for_each(|event| self.mirror.follow(event).unwrap());
         outcome
     }
@@ -259,12 +259,12 @@ impl World {
     }
 }
 
-fn refusal_in(outcome: &ApplyOutcome) -> &'static str {
-    match &outcome.ice_effects[..] {
-        [SessionEffect::Room(_, RoomNotice::Displaced)] => "displaced",
-        [SessionEffect::Room(_, RoomNotice::Expelled { .. })] => "removed",
-        [SessionEffect::Room(_, RoomNotice::Closed | RoomNotice::Deserted)] => "closed",
-        [SessionEffect::Room(_, RoomNotice::Full)] => "full",
+fn refusal_in(outcome: &Applied) -> &'static str {
+    match &outcome.deferred[..] {
+        [Effect::Room(_, RoomNotice::Displaced)] => "displaced",
+        [Effect::Room(_, RoomNotice::Expelled { .. })] => "removed",
+        [Effect::Room(_, RoomNotice::Closed | RoomNotice::Deserted)] => "closed",
+        [Effect::Room(_, RoomNotice::Full)] => "full",
         _ => panic!("{outcome:?}"),
     }
 }

@@ -15,11 +15,11 @@ use emnetchain_common::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr, Timestamp,
 };
 use emnetchain_service::registry::{
-    ApplyOutcome, BackEndAction, BackEndCommand, BanTarget, CheckedSignIn, Command, Effect,
-    Expulsion, Grants, MemberAction, MemberCommand, Message, Notification, OperationOutcome,
-    OperationRefusal, OperationVerdict, OperatorAction, OperatorCommand, Policy, PolicyFields,
-    Profile, Proposal, Refusal, Registry, RoomError, RoomNotice, Rules, SecretHash, Serial,
-    SessionEffect, SignIn, StateBytes, TokenAccess,
+    Applied, BackEndAction, BackEndCommand, BanTarget, CheckedSignIn, Command, Effect, Expulsion,
+    Grants, MemberAction, MemberCommand, Message, Notification, OperationOutcome, OperationRefusal,
+    OperationVerdict, OperatorAction, OperatorCommand, Policy, PolicyFields, Profile, Proposal,
+    Refusal, Registry, RoomError, RoomNotice, Rules, SecretHash, Serial, SignIn, StateBytes,
+    TokenAccess,
 };
 
 use crate::{TestRng, mirror::Mirror};
@@ -83,9 +83,9 @@ struct World {
 }
 
 impl World {
-    fn apply(&mut self, command: Command) -> ApplyOutcome {
+    fn apply(&mut self, command: Command) -> Applied {
         let (at, commands) = (Timestamp(self.now), vec![command]);
-        let outcome = self.registry.apply_all(&Proposal { at, batch: None, commands });
+        let outcome = self.registry.apply(&Proposal { at, batch: None, commands });
         outcome.feed.iter().for_each(|event| self.mirror.follow(event).unwrap());
         assert_eq!(self.mirror, Mirror::of(&self.registry));
         outcome
@@ -238,8 +238,8 @@ impl World {
             let operation = OperatorCommand::new(ChainName::default(), 0, set(fields));
             let outcome = self.apply(Command::Operate(Box::new(operation)));
             for (_, Client { id, session, .. }) in removed {
-                let notice = session.map(|it| SessionEffect::Room(it, RoomNotice::TokenChanged));
-                assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
+                let notice = session.map(|it| Effect::Room(it, RoomNotice::TokenChanged));
+                assert!(notice.is_none_or(|it| outcome.deferred.contains(&it)));
                 let mut witnesses = self.clients.values().filter_map(|it| it.session);
                 assert!(witnesses.all(|witness| is_shut_out_at(witness, id, &outcome)));
             }
@@ -354,8 +354,8 @@ impl World {
             for witness in witnesses.filter_map(|(_, it)| it.session) {
                 assert!(is_shut_out_at(witness, id, &outcome));
             }
-            let notice = session.map(|it| SessionEffect::Room(it, RoomNotice::Replaced));
-            assert!(notice.is_none_or(|it| outcome.ice_effects.contains(&it)));
+            let notice = session.map(|it| Effect::Room(it, RoomNotice::Replaced));
+            assert!(notice.is_none_or(|it| outcome.deferred.contains(&it)));
             self.dismissed.insert(rival, ("replaced", self.now + REPLACED_MS));
         }
         for user in (0..3).filter(|_| self.is_v10()) {
@@ -376,12 +376,12 @@ impl World {
         &mut self,
         session: SessionId,
         action: MemberAction,
-    ) -> (Result<u64, RoomError>, ApplyOutcome) {
+    ) -> (Result<u64, RoomError>, Applied) {
         self.counter += 1;
         let command = MemberCommand::new(session, self.counter, action);
         let outcome = self.apply(Command::Room(Box::new(command.clone())));
-        match outcome.ice_effects.last() {
-            Some(SessionEffect::Room(to, RoomNotice::Done { result, .. })) if *to == session => {
+        match outcome.deferred.last() {
+            Some(Effect::Room(to, RoomNotice::Done { result, .. })) if *to == session => {
                 if let Ok(version) = result
                     && !matches!(command.action, MemberAction::SetData(_))
                 {
@@ -401,7 +401,7 @@ impl World {
         let done = RoomNotice::Done { id: command.id, result: Ok(version) };
         let before = self.registry.clone();
         let outcome = self.apply(Command::Room(Box::new(command)));
-        assert_eq!(outcome.ice_effects, [SessionEffect::Room(session, done)]);
+        assert_eq!(outcome.deferred, [Effect::Room(session, done)]);
         assert_eq!(self.registry, before);
     }
 
@@ -450,8 +450,8 @@ impl World {
         let removed = Vec::from_iter(self.clients.extract_if(.., is_hit));
         self.keep_out(&removed, ban_ms, is_by_host);
         let notices = |session| {
-            outcome.ice_effects.iter().filter_map(move |effect| match effect {
-                SessionEffect::Room(to, notice) if *to == session => Some(notice),
+            outcome.deferred.iter().filter_map(move |effect| match effect {
+                Effect::Room(to, notice) if *to == session => Some(notice),
                 _ => None,
             })
         };
@@ -565,21 +565,21 @@ impl World {
     }
 }
 
-fn refusal_in(outcome: &ApplyOutcome) -> &'static str {
-    match (outcome.ice_effects.first(), &outcome.applied.effects[..]) {
-        (Some(SessionEffect::Room(_, RoomNotice::TokenRequired)), _) => "token",
-        (Some(SessionEffect::Room(_, notice)), _) if is_expulsion(notice) => "banned",
-        (Some(SessionEffect::Room(_, RoomNotice::Replaced)), _) => "replaced",
-        (Some(SessionEffect::Room(_, RoomNotice::Closed)), _) => "closed",
+fn refusal_in(outcome: &Applied) -> &'static str {
+    match (outcome.deferred.first(), &outcome.effects[..]) {
+        (Some(Effect::Room(_, RoomNotice::TokenRequired)), _) => "token",
+        (Some(Effect::Room(_, notice)), _) if is_expulsion(notice) => "banned",
+        (Some(Effect::Room(_, RoomNotice::Replaced)), _) => "replaced",
+        (Some(Effect::Room(_, RoomNotice::Closed)), _) => "closed",
         (_, [Effect::Refuse { why: Refusal::ChainFull, .. }]) => "full",
         (_, [Effect::Refuse { why: Refusal::BadToken, .. }]) => "unchecked",
         _ => panic!("{outcome:?}"),
     }
 }
 
-fn is_shut_out_at(session: SessionId, id: u64, outcome: &ApplyOutcome) -> bool {
-    outcome.ice_effects.iter().any(|effect| {
-        matches!(effect, SessionEffect::Room(to, RoomNotice::Removed(ids))
+fn is_shut_out_at(session: SessionId, id: u64, outcome: &Applied) -> bool {
+    outcome.deferred.iter().any(|effect| {
+        matches!(effect, Effect::Room(to, RoomNotice::Removed(ids))
             if *to == session && ids.contains(&Serial(id)))
     })
 }
@@ -589,8 +589,8 @@ fn is_expulsion(notice: &RoomNotice) -> bool {
 }
 
 /// Returns the id and the room that a WELCOME names.
-pub(crate) fn welcome_in(outcome: &ApplyOutcome) -> Option<(u64, String)> {
-    outcome.applied.effects.iter().find_map(|effect| match effect {
+pub(crate) fn welcome_in(outcome: &Applied) -> Option<(u64, String)> {
+    outcome.effects.iter().find_map(|effect| match effect {
         Effect::Tell {
             message: Message::News(Notification::Welcome { node, chain, .. }), ..
         } => Some((node.0, chain.0.to_string())),

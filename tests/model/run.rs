@@ -13,8 +13,7 @@ use emnetchain_common::base::{
 use emnetchain_service::{
     registry::{
         Applied, Command, Effect, Image, LinkedBy, MemberChange, Message, Meta, Notification,
-        PartnerUpdate, PathReport, Proposal, Record, Registry, RoomNotice, Serial, SessionEffect,
-        Table,
+        PartnerUpdate, PathReport, Proposal, Record, Registry, RoomNotice, Serial, Table,
     },
     storage::{RunningDigest, digest},
 };
@@ -70,9 +69,8 @@ impl Run {
         let commands = vec![step.command.clone()];
         let proposal = Proposal { at, batch: None, commands };
         let before = self.registry.totals().clients;
-        let outcome = self.registry.apply_all(&proposal);
-        self.follow_hosts(&outcome.member_changes)?;
-        let applied = outcome.applied.clone();
+        let applied = self.registry.apply(&proposal);
+        self.follow_hosts(&applied.member_changes)?;
         let answers = self.registry.image().records.iter().filter_map(|(_, record)| {
             let Record::Answer(answer) = record else { return None };
             Some((answer.id.clone(), answer.socket, answer.source))
@@ -83,21 +81,21 @@ impl Run {
             format!("{why}\nthe registry: {:?}\nthe model: {:?}", applied.effects, expected.effects)
         })?;
         same_effects(&applied.effects, &expected)?;
-        self.same_departures(&outcome.member_changes, &expected)?;
+        self.same_departures(&applied.member_changes, &expected)?;
         let renamed = |it: &mut Serial| it.0 = self.numbers.get(&it.0).copied().unwrap_or_default();
-        for effect in &mut expected.ice_effects {
-            if let SessionEffect::Signal(signal) = effect {
+        for effect in &mut expected.deferred {
+            if let Effect::Signal(signal) = effect {
                 renamed(&mut signal.link);
-            } else if let SessionEffect::Room(_, RoomNotice::Removed(nodes)) = effect {
+            } else if let Effect::Room(_, RoomNotice::Removed(nodes)) = effect {
                 nodes.iter_mut().for_each(renamed);
             }
         }
-        equal("the model's signals", &outcome.ice_effects, &expected.ice_effects)?;
-        equal("the model's verdicts", &outcome.operation_verdicts, &expected.verdicts)?;
+        equal("the model's signals", &applied.deferred, &expected.deferred)?;
+        equal("the model's verdicts", &applied.operation_verdicts, &expected.verdicts)?;
         equal("the model's deadline", &self.registry.next_deadline(), &self.model.next_deadline())?;
         let is_refused = matches!(
-            outcome.ice_effects[..],
-            [SessionEffect::EncryptionRequired(_) | SessionEffect::IdentityRequired(_)]
+            applied.deferred[..],
+            [Effect::EncryptionRequired(_) | Effect::IdentityRequired(_)]
         );
         self.told.see(Seen {
             command: if is_refused { &Command::Tick } else { &step.command },
@@ -112,7 +110,7 @@ impl Run {
             true => self.check()?,
             false => equal("the totals", &self.registry.totals(), &self.model.totals())?,
         }
-        equal("a replica's work", &outcome, &self.replica.apply_all(&proposal))?;
+        equal("a replica's work", &applied, &self.replica.apply(&proposal))?;
         equal("its deadline", &self.registry.next_deadline(), &self.replica.next_deadline())?;
         let changed = self.registry.take_changed();
         self.running.follow(&changed, self.registry.image());

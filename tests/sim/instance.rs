@@ -282,13 +282,11 @@ impl Instance {
         let (id, newest, cluster_id) = (self.id, self.newest, self.shared.cluster);
         tokio::spawn(tasks.run(async move {
             let path = Path::new(ROOT);
-            let (unused, _) = mpsc::channel(1);
             let stores =
-                Stores::open_on(disk, path, id, Some(cluster_id), unused, &metrics, &reporter);
+                Stores::open_on(disk, path, id, Some(cluster_id), effects, &metrics, &reporter);
             let ended = async {
                 let text = |error| format!("S6: a store opens again after a crash: {error}");
                 let mut stores = stores.map_err(text)?;
-                stores.machine.send_outcomes_to(effects);
                 if let Some(newest) = newest {
                     stores = stores.limited_to(newest).map_err(text)?;
                 }

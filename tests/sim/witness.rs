@@ -15,8 +15,8 @@ use emnetchain_common::base::ids::{ChainName, Incarnation, InstanceId, Part};
 use emnetchain_service::{
     cluster::ClientSessions,
     registry::{
-        ApplyOutcome, BatchId, Command, Effect, MemberAction, Message, Notification, Proposal,
-        Record, Serial, queue::Queued,
+        Applied, BatchId, Command, Effect, MemberAction, Message, Notification, Proposal, Record,
+        Serial, queue::Queued,
     },
     server::Outbox,
     storage::{
@@ -37,7 +37,7 @@ pub(crate) struct Witness {
     outbox: Arc<Outbox>,
     /// Where [`Planted::SuspectsTear`] sends its false reports.
     reports: mpsc::Sender<Queued>,
-    effects: Mutex<mpsc::Receiver<ApplyOutcome>>,
+    effects: Mutex<mpsc::Receiver<Applied>>,
     view: OnceLock<RegistryView>,
     /// Whether an incarnation has begun in this process.
     begun: AtomicBool,
@@ -115,7 +115,7 @@ impl Witness {
         oracle: Arc<Oracle>,
         outbox: Arc<Outbox>,
         reports: mpsc::Sender<Queued>,
-        effects: mpsc::Receiver<ApplyOutcome>,
+        effects: mpsc::Receiver<Applied>,
     ) -> Arc<Self> {
         let (effects, state) = (Mutex::new(effects), Mutex::default());
         let (view, [begun, damage]) = (OnceLock::new(), [false; 2].map(AtomicBool::new));
@@ -203,14 +203,14 @@ impl Witness {
         let index = entry.log_id.index;
         let (mut effects, mut notices) = (Vec::new(), Vec::new());
         while let Ok(outcome) = self.effects.lock().unwrap().try_recv() {
-            effects.extend(outcome.applied.effects);
-            notices.extend(outcome.ice_effects);
+            effects.extend(outcome.effects);
+            notices.extend(outcome.deferred);
         }
         let view = self.view.get().expect("it sees the registry before it applies");
         self.oracle.on_applied(self.instance, entry, view);
         if !self.drops_effects(entry) && self.planted != Planted::AnswerBeforeCommit {
             self.tell(index, self.local_effects(effects));
-            self.outbox.dispatch_ice(&notices);
+            self.outbox.dispatch(&notices);
         }
         if let Some(incarnation) = self.open_incarnation() {
             self.oracle.on_effects_done(self.instance, incarnation, index);

@@ -11,7 +11,7 @@ use tokio::{
 use crate::{
     cluster::replication::signals::{RoutedSignal, SignalReceiver},
     ops::counters,
-    registry::{ApplyOutcome, SessionEffect},
+    registry::{Applied, Effect},
     server::{MemberLists, Outbox, dispatch_outcome},
     telemetry::metrics::Metrics,
 };
@@ -29,7 +29,7 @@ impl Dispatcher {
     /// can provide `signals`.
     pub(super) async fn run(
         self,
-        mut outcomes: mpsc::Receiver<ApplyOutcome>,
+        mut outcomes: mpsc::Receiver<Applied>,
         mut signals: oneshot::Receiver<SignalReceiver>,
     ) -> String {
         let mut receiver = loop {
@@ -61,13 +61,13 @@ impl Dispatcher {
 
     fn deliver(&self, signal: RoutedSignal) {
         match signal {
-            RoutedSignal::Neighbour(it) => self.outbox.dispatch_ice(&[SessionEffect::Signal(it)]),
+            RoutedSignal::Neighbour(it) => self.outbox.dispatch(&[Effect::Signal(it)]),
             RoutedSignal::Member(it) => self.outbox.dispatch_member_signal(&it),
         }
     }
 
-    fn dispatch(&self, outcome: &ApplyOutcome) {
-        counters::count(&outcome.applied.notes, &self.metrics);
+    fn dispatch(&self, outcome: &Applied) {
+        counters::count(&outcome.notes, &self.metrics);
         for matched in &outcome.matches {
             self.metrics.matches.with_label_values(&[matched.as_str()]).inc();
         }

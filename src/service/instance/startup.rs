@@ -39,7 +39,7 @@ use crate::{
         readiness::ReadinessMonitor,
     },
     platform::console::Exit,
-    registry::ApplyOutcome,
+    registry::Applied,
     server::{MemberLists, Outbox, Phase},
     storage::{Stores, fault},
     telemetry::metrics::Metrics,
@@ -167,7 +167,7 @@ impl Instance {
 /// Opens the data directory on a blocking thread, because it may need reading, checking and repair.
 async fn open_stores(
     config: &Config,
-    outcomes: mpsc::Sender<ApplyOutcome>,
+    outcomes: mpsc::Sender<Applied>,
     metrics: &Metrics,
     faults: &fault::FaultReporter,
 ) -> Result<Stores, Exit> {
@@ -175,9 +175,7 @@ async fn open_stores(
     let (metrics, faults, cluster) = (metrics.clone(), faults.clone(), config.founded_cluster());
     let named = config.cluster_id;
     let opening = tokio::task::spawn_blocking(move || {
-        let (unused, _) = mpsc::channel(1);
-        let mut stores = Stores::open(&dir, node, cluster, unused, &metrics, &faults)?;
-        stores.machine.send_outcomes_to(outcomes);
+        let stores = Stores::open(&dir, node, cluster, outcomes, &metrics, &faults)?;
         stores.of_cluster(named, &dir)?.limited_to(rules_options().newest)
     });
     match opening.await {

@@ -4,19 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainTotals, Profile, Serial, UnlinkedReason};
+use super::{ChainTotals, LinkSignal, Profile, RoomNotice, Serial, UnlinkedReason};
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
-
-/// The result of applying one proposal.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Applied {
-    /// The outcome of the proposal.
-    pub verdict: Verdict,
-    /// The effects for sessions, in order.
-    pub effects: Vec<Effect>,
-    /// The events, for metrics and for the event log.
-    pub notes: Vec<RegistryEvent>,
-}
 
 /// The outcome of a proposal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +23,7 @@ pub enum Verdict {
 }
 
 /// An action that an instance performs on one of its sessions.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// Send a message.
     Tell {
@@ -59,6 +48,14 @@ pub enum Effect {
         /// The reason for the refusal.
         why: Refusal,
     },
+    /// Deliver a signal from the partner.
+    Signal(LinkSignal),
+    /// Refuse a CONNECT without the capability, because its room requires encryption.
+    EncryptionRequired(SessionId),
+    /// Refuse a CONNECT without keys, because its room is strict.
+    IdentityRequired(SessionId),
+    /// Send a notice about the room.
+    Room(SessionId, RoomNotice),
 }
 
 impl Effect {
@@ -67,7 +64,11 @@ impl Effect {
         match self {
             Self::Tell { session, .. }
             | Self::Release { session, .. }
-            | Self::Refuse { session, .. } => *session,
+            | Self::Refuse { session, .. }
+            | Self::Signal(LinkSignal { session, .. })
+            | Self::EncryptionRequired(session)
+            | Self::IdentityRequired(session)
+            | Self::Room(session, _) => *session,
         }
     }
 }

@@ -141,7 +141,7 @@ impl Registry {
     /// earlier, because a member's records are inconsistent while a command is being executed.
     pub(super) fn extend_feed(&mut self) {
         let mut draft = std::mem::take(&mut self.feed);
-        let changes = &self.member_changes[draft.seen.0..];
+        let changes = &self.applied.member_changes[draft.seen.0..];
         for MemberChange { chain, client, why, .. } in changes {
             let joined = || {
                 let facts = self.account_of(*client).map(|it| self.facts_of(it));
@@ -160,7 +160,7 @@ impl Registry {
                 draft.events.push(FeedEvent::new(chain, FeedChange::Host(host)));
             }
         }
-        for same in self.room_changes[draft.seen.1..].chunk_by(PartialEq::eq) {
+        for same in self.applied.room_changes[draft.seen.1..].chunk_by(PartialEq::eq) {
             let RoomChange { chain, rank } = &same[0];
             let is_current = |it: &&Account| it.membership.map(|it| it.rank) == *rank;
             if let Some(member) = rank.and_then(|rank| self.member_at(rank)).filter(is_current) {
@@ -169,7 +169,7 @@ impl Registry {
             }
         }
         draft.events.append(&mut draft.of_rooms);
-        draft.seen = (self.member_changes.len(), self.room_changes.len());
+        draft.seen = (self.applied.member_changes.len(), self.applied.room_changes.len());
         self.feed = draft;
     }
 

@@ -1,7 +1,7 @@
 //! The replicated state machine: chains, links and repairs.
 //!
 //! A [`Registry`] changes by applying the Raft log, one [`Proposal`] at a time
-//! ([`Registry::apply_all`]). Each [`ApplyOutcome`] holds the messages to send to sessions
+//! ([`Registry::apply`]). Each [`Applied`] holds the messages to send to sessions
 //! ([`Effect`]) and the events to count and log ([`RegistryEvent`]). The registry uses no IO,
 //! clock, randomness or hash order, so replicas that apply the same log are identical bit for bit.
 //!
@@ -104,8 +104,8 @@ pub use chain_key::ChainKind;
 pub use collections::table::{Serial, Table};
 pub use command::{BatchId, Command, LateRequest, Proposal};
 pub use effect::{
-    AfterSend, Applied, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy,
-    Message, Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
+    AfterSend, Asked, Cause, CloseReason, Effect, Ended, EventKind, Forgotten, LinkedBy, Message,
+    Notification, PartnerUpdate, Refusal, RegistryEvent, Verdict,
 };
 pub use farewell::{Farewell, RememberedMessage, RoomFarewells};
 pub use feed::{ChainScope, FeedChange, FeedEvent, MemberFacts};
@@ -119,8 +119,8 @@ pub use operation::{
     PolicyFields,
 };
 pub use order::{BackEndAction, BackEndCommand, BanTarget};
+pub use outcome::Applied;
 pub(crate) use outcome::MatchOutcome;
-pub use outcome::{ApplyOutcome, SessionEffect};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub(crate) use query::presence::Company;
@@ -168,16 +168,9 @@ pub struct Registry {
     changed: ChangedRecords,
     /// Clients whose [`Client::is_abandoned`] flag may be out of date. Settling empties this set.
     abandonment_checks: BTreeSet<Serial>,
-    // The remaining fields collect the `ApplyOutcome` of the proposal that is being applied.
+    /// Collects the result of the proposal that is being applied.
     applied: Applied,
-    ice_effects: Vec<SessionEffect>,
-    member_changes: Vec<MemberChange>,
-    room_changes: Vec<RoomChange>,
-    certifications: Vec<Certification>,
-    matches: Vec<MatchOutcome>,
     feed: feed::FeedDraft,
-    order_results: Vec<(u64, Result<u64, RoomError>)>,
-    operation_verdicts: Vec<(u64, OperationVerdict)>,
 }
 
 /// Two registries are equal if their images are equal. The other fields are derived from the image,
@@ -233,21 +226,16 @@ impl Registry {
         registry.settle();
         registry.update_removal_orders();
         registry.index.rank_changed();
-        if registry.applied != Applied::default() {
+        if !registry.applied.effects.is_empty() || !registry.applied.notes.is_empty() {
             return Err(Violation::new("two sockets that face each other ask and are not linked"));
         }
         registry.check_records()?;
         Ok(registry)
     }
 
-    /// Like [`Self::apply_all`], but returns only [`ApplyOutcome::applied`].
-    pub fn apply(&mut self, proposal: &Proposal) -> Applied {
-        self.apply_all(proposal).applied
-    }
-
     /// Applies one proposal. This is deterministic: equal registries are still equal after applying
     /// the same proposal.
-    pub fn apply_all(&mut self, proposal: &Proposal) -> ApplyOutcome {
+    pub fn apply(&mut self, proposal: &Proposal) -> Applied {
         // Most commands send two messages: to a newcomer and to its neighbour.
         self.applied.effects.reserve(2 * proposal.commands.len());
         self.applied.notes.reserve(2 * proposal.commands.len());
@@ -264,18 +252,8 @@ impl Registry {
         }
         self.update_removal_orders();
         self.index.rank_changed();
-        self.applied.verdict = verdict;
-        ApplyOutcome {
-            applied: std::mem::take(&mut self.applied),
-            ice_effects: std::mem::take(&mut self.ice_effects),
-            member_changes: std::mem::take(&mut self.member_changes),
-            feed: std::mem::take(&mut self.feed).events,
-            order_results: std::mem::take(&mut self.order_results),
-            operation_verdicts: std::mem::take(&mut self.operation_verdicts),
-            room_changes: std::mem::take(&mut self.room_changes),
-            certifications: std::mem::take(&mut self.certifications),
-            matches: std::mem::take(&mut self.matches),
-        }
+        let feed = std::mem::take(&mut self.feed).events;
+        Applied { verdict, feed, ..std::mem::take(&mut self.applied) }
     }
 
     /// Returns the records that have changed since the last call, each with its earlier value, or
@@ -402,7 +380,7 @@ impl Registry {
             Command::SignInChecked(it) => self.sign_in_checked(it),
             Command::Order(order) => {
                 let result = self.execute_order(order);
-                self.order_results.push((order.id, result));
+                self.applied.order_results.push((order.id, result));
             }
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),

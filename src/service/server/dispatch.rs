@@ -1,12 +1,12 @@
 //! Passes the outcome of an applied entry to this instance's sessions.
 
 use super::{members::MemberLists, outbox::Outbox};
-use crate::registry::ApplyOutcome;
+use crate::registry::Applied;
 
 /// Dispatches all effects of an entry. The order matters: a signal must not reach a client before
 /// the update that announces its link.
-pub(crate) fn dispatch_outcome(outcome: &ApplyOutcome, outbox: &Outbox, members: &MemberLists) {
-    outbox.dispatch_certified(&outcome.applied.effects, &outcome.certifications);
-    outbox.dispatch_ice(&outcome.ice_effects);
+pub(crate) fn dispatch_outcome(outcome: &Applied, outbox: &Outbox, members: &MemberLists) {
+    outbox.dispatch_certified(&outcome.effects, &outcome.certifications);
+    outbox.dispatch(&outcome.deferred);
     members.publish(&outcome.member_changes, &outcome.room_changes);
 }

@@ -34,7 +34,7 @@ use crate::{
     net::sequence_map::SequenceMap,
     registry::{
         AddressedSignal, AfterSend, Certification, Effect, LinkSignal, Message, Notification,
-        RoomNotice, SessionEffect,
+        RoomNotice,
     },
     telemetry::metrics::Metrics,
     wire::{extensions, identity::signal_line},
@@ -206,40 +206,25 @@ impl Outbox {
                 Rejection::Refused(*why).count(&self.metrics);
                 connection.send_command(SessionCommand::Refused(*why));
             }
+            // Drop the signal. Otherwise a neighbour could overflow a slow reader's buffer and end
+            // its session.
+            Effect::Signal(_) if connection.is_congested() => {
+                self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
+            }
+            Effect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
+                self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
+                let line = extensions::signal(*part, link.0, data, *vicinity);
+                self.count_overflow(connection.send(&line, AfterSend::Stay));
+            }
+            // These answer a stored CONNECT without keys, which no session here proposes.
+            Effect::EncryptionRequired(_) | Effect::IdentityRequired(_) => {}
+            Effect::Room(_, notice) => self.count_overflow(self.send_notice(connection, notice)),
         }
     }
 
     fn count_overflow(&self, sent: Result<(), Overflow>) {
         if sent.is_err() {
             Rejection::SlowReader.count(&self.metrics);
-        }
-    }
-
-    /// Delivers signals and the notices of rooms, after their entry's other
-    /// effects.
-    pub fn dispatch_ice(&self, effects: &[SessionEffect]) {
-        for effect in effects {
-            let Some(connection) = self.connection(effect.session()) else { continue };
-            log::trace!(request = %effect.session(), ?effect, "dispatching an effect");
-            let sent = match effect {
-                // Drop the signal. Otherwise a neighbour could overflow a slow reader's buffer and
-                // end its session.
-                SessionEffect::Signal(_) if connection.is_congested() => {
-                    self.metrics.v2_signals.with_label_values(&["slow_reader"]).inc();
-                    continue;
-                }
-                SessionEffect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
-                    self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
-                    let line = extensions::signal(*part, link.0, data, *vicinity);
-                    connection.send(&line, AfterSend::Stay)
-                }
-                // These answer a stored CONNECT without keys, which no session here proposes.
-                SessionEffect::EncryptionRequired(_) | SessionEffect::IdentityRequired(_) => {
-                    continue;
-                }
-                SessionEffect::Room(_, notice) => self.send_notice(&connection, notice),
-            };
-            self.count_overflow(sent);
         }
     }
 

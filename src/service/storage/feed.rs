@@ -17,7 +17,7 @@ use crate::{
         ids::{ChainName, HistoryId},
         mutex,
     },
-    registry::{ApplyOutcome, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
+    registry::{Applied, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
 };
 
 /// These two limits hold 30 s of events at 1,000 joins a second, assuming eight events per join and
@@ -173,7 +173,7 @@ impl Feed {
     }
 
     /// Takes the events and results out of an entry's outcome.
-    pub(super) fn append(&self, entry: u64, outcome: &mut ApplyOutcome) {
+    pub(super) fn append(&self, entry: u64, outcome: &mut Applied) {
         let ring = &mut *mutex::lock(&self.0);
         if let Some(notifier) =
             ring.notifiers.get(&ChainScope::All).filter(|_| !outcome.feed.is_empty())
@@ -324,9 +324,8 @@ mod tests {
         let chain = ChainName("x".repeat(CHAIN_NAME_BYTES_MAX).into());
         let mut events = vec![FeedEvent { chain, change: FeedChange::Host(None) }; 8];
         events[0].change = FeedChange::Joined(facts);
-        let append = |entry| {
-            feed.append(entry, &mut ApplyOutcome { feed: events.clone(), ..<_>::default() })
-        };
+        let append =
+            |entry| feed.append(entry, &mut Applied { feed: events.clone(), ..<_>::default() });
         (1..=30_000).for_each(append);
         assert_eq!(cause(&registry, slow.at()), None);
         assert_eq!(slow.read().unwrap()[9].0.position(), (2, 2));

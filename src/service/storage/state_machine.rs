@@ -45,7 +45,7 @@ use crate::{
         log, mutex,
         runtime::spawn_blocking,
     },
-    registry::{Applied, ApplyOutcome, Command, Image, Registry, Rules, Verdict},
+    registry::{Applied, Command, Image, Registry, Rules, Verdict},
     storage::raft_types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -93,8 +93,6 @@ pub struct StateMachine {
     /// The index of the last log entry at startup. Entries up to this index are left out of the
     /// metrics, because the previous process or another instance has counted them.
     counted_through: Option<u64>,
-    /// If set, takes the place of [`StateMachineOptions::effects`].
-    outcomes: Option<mpsc::Sender<ApplyOutcome>>,
     options: StateMachineOptions,
 }
 
@@ -148,17 +146,8 @@ impl StateMachine {
             snapshots: Arc::new(AssertUnwindSafe(snapshots.clone())),
         };
         let counted_through = log.last.map(|last| last.index);
-        let machine = Self {
-            replica,
-            image,
-            feed,
-            snapshots,
-            deadline,
-            installed,
-            counted_through,
-            outcomes: None,
-            options,
-        };
+        let machine =
+            Self { replica, image, feed, snapshots, deadline, installed, counted_through, options };
         Ok((machine, view, progress))
     }
 
@@ -166,12 +155,6 @@ impl StateMachine {
     pub(super) fn limit_rules(&mut self, newest: Rules) -> Result<(), Newer> {
         self.options.newest_rules = newest;
         check_rules(mutex::lock(&self.replica).registry.rules(), newest)
-    }
-
-    /// Sends each entry's whole [`ApplyOutcome`] to `outcomes`, instead of a part of it to
-    /// [`StateMachineOptions::effects`]. An instance that serves `ice` clients needs this.
-    pub fn send_outcomes_to(&mut self, outcomes: mpsc::Sender<ApplyOutcome>) {
-        self.outcomes = Some(outcomes);
     }
 
     /// Applies one entry, unless it was applied before.
@@ -191,34 +174,30 @@ impl StateMachine {
         let mut outcome = self.advance(entry);
         self.options.guard.set_applied(Some(log_id));
         if is_counted {
-            outcome.applied.notes.clear();
+            outcome.notes.clear();
             outcome.matches.clear();
         }
-        let verdict = outcome.applied.verdict;
+        let verdict = outcome.verdict;
         self.options.metrics.raft_applied_index.set(gauge(log_id));
-        let ApplyOutcome { applied, ice_effects, member_changes, room_changes, .. } = &outcome;
-        let is_silent =
-            applied.effects.is_empty() && ice_effects.is_empty() && room_changes.is_empty();
-        if !(is_silent && applied.notes.is_empty() && member_changes.is_empty()) {
+        let Applied { effects, deferred, notes, member_changes, room_changes, .. } = &outcome;
+        let is_silent = effects.is_empty() && deferred.is_empty() && room_changes.is_empty();
+        if !(is_silent && notes.is_empty() && member_changes.is_empty()) {
             // Without a receiver the instance is shutting down; clients get the missed responses
             // when they reconnect.
-            match &self.outcomes {
-                Some(outcomes) => drop(outcomes.send(outcome).await),
-                None => drop(self.options.effects.send(outcome.applied).await),
-            }
+            drop(self.options.effects.send(outcome).await);
         }
         Ok(verdict)
     }
 
     /// Applies an entry under the replica's lock, and updates the feed, digests and dirty pages.
-    fn advance(&mut self, entry: Entry) -> ApplyOutcome {
+    fn advance(&mut self, entry: Entry) -> Applied {
         let mut replica = mutex::lock(&self.replica);
         let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
         let index = entry.log_id.index;
         let mut outcome = apply_to(registry, at, entry);
         self.feed.append(index, &mut outcome);
-        history.record_room_refusals(&outcome.ice_effects);
-        history.record(registry.now(), index, &outcome.applied.notes);
+        history.record_room_refusals(&outcome.deferred);
+        history.record(registry.now(), index, &outcome.notes);
         *applied_at = clock::now();
         let changed = points.follow(index, registry);
         let must_wake = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
@@ -364,23 +343,19 @@ pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
 }
 
 /// Applies the next entry to `registry`, and advances its position `at`.
-pub(super) fn apply_to(
-    registry: &mut Registry,
-    at: &mut SnapshotMeta,
-    entry: Entry,
-) -> ApplyOutcome {
+pub(super) fn apply_to(registry: &mut Registry, at: &mut SnapshotMeta, entry: Entry) -> Applied {
     at.last_log_id = Some(entry.log_id);
     match entry.payload {
         EntryPayload::Blank => {
             registry.leader_changed();
-            ApplyOutcome::default()
+            Applied::default()
         }
-        EntryPayload::Normal(proposal) => registry.apply_all(&proposal),
+        EntryPayload::Normal(proposal) => registry.apply(&proposal),
         EntryPayload::Membership(members) => {
             let named = members.nodes().map(|(id, member)| (InstanceId(*id), member.store));
             registry.members_changed(entry.log_id.index, named);
             at.last_membership = Membership::new(Some(entry.log_id), members);
-            ApplyOutcome::default()
+            Applied::default()
         }
     }
 }

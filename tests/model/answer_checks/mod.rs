@@ -182,6 +182,7 @@ impl Told {
                     self.close(*session);
                 }
                 Effect::Refuse { .. } => {}
+                _ => return Err(format!("{effect:?} is not deferred")),
             }
         }
         let news = !fresh.is_empty();
@@ -573,7 +574,7 @@ fn has_ended(seen: Seen<'_>, session: SessionId, why: Ended) -> bool {
 fn told(applied: &Applied, session: SessionId) -> Vec<Endpoint> {
     let messages = applied.effects.iter().filter_map(|effect| match effect {
         Effect::Tell { session: to, message, .. } => (*to == session).then_some(message),
-        Effect::Release { .. } | Effect::Refuse { .. } => None,
+        _ => None,
     });
     messages.filter_map(partner_of).collect()
 }

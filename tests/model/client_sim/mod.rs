@@ -262,7 +262,7 @@ impl<S: Service> World<S> {
                     *then
                 }
                 Effect::Release { .. } => AfterSend::Close,
-                Effect::Refuse { .. } => AfterSend::Stay,
+                _ => AfterSend::Stay,
             };
             if then == AfterSend::Close {
                 let sides = self.clients[who].sides.iter_mut();

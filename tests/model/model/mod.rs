@@ -32,7 +32,7 @@ use emnetchain_common::base::ids::{
 };
 use emnetchain_service::registry::{
     AfterSend, CloseReason, Command, DepartureReason, Effect, JoinPolicy, Message,
-    OperationVerdict, Policy, ProbeState, Refusal, Rules, SessionEffect,
+    OperationVerdict, Policy, ProbeState, Refusal, Rules,
 };
 
 /// The id of a client, ask or other entry. An older entry has a lower id.
@@ -196,7 +196,7 @@ pub(crate) struct Model {
     returns: u64,
     has_returned: bool,
     effects: Vec<Effect>,
-    ice_effects: Vec<SessionEffect>,
+    deferred: Vec<Effect>,
     verdicts: Vec<(u64, OperationVerdict)>,
     /// A planted bug, which tests that the sequences can detect it.
     planted: Planted,
@@ -208,7 +208,7 @@ pub(crate) struct Model {
 pub(crate) struct ModelOutcome {
     /// The order of the effects matters only within each session.
     pub(crate) effects: Vec<Effect>,
-    pub(crate) ice_effects: Vec<SessionEffect>,
+    pub(crate) deferred: Vec<Effect>,
     /// For each new link or pair, the messages to its two sockets, in the required order.
     pub(crate) pairs: Vec<(Effect, Effect)>,
     /// The clients whose memberships have ended, and why (rule 28).
@@ -241,10 +241,10 @@ impl Model {
         let pairs = std::mem::take(&mut self.pairs).into_iter();
         let pairs = pairs.map(|(a, b)| (effects[a].clone(), effects[b].clone())).collect();
         let departures = std::mem::take(&mut self.departures);
-        let ice_effects = std::mem::take(&mut self.ice_effects);
+        let deferred = std::mem::take(&mut self.deferred);
         let has_returned = std::mem::take(&mut self.has_returned);
         let verdicts = std::mem::take(&mut self.verdicts);
-        ModelOutcome { effects, ice_effects, pairs, departures, has_returned, verdicts }
+        ModelOutcome { effects, deferred, pairs, departures, has_returned, verdicts }
     }
 
     pub(crate) fn with(planted: Planted) -> Self {

@@ -3,8 +3,7 @@
 use emnetchain_common::base::ids::{Part, SessionId, Source, Timestamp};
 use emnetchain_service::registry::{
     AfterSend, BoundKeys, CloseReason, DepartureReason, Effect, LinkedBy, Message, Notification,
-    PartnerUpdate, ProbeState, Profile, Refusal, Rules, SecretHash, Serial, SessionEffect, SignIn,
-    UnlinkedReason,
+    PartnerUpdate, ProbeState, Profile, Refusal, Rules, SecretHash, Serial, SignIn, UnlinkedReason,
 };
 
 use super::{
@@ -55,12 +54,12 @@ impl Model {
         }
         let is_strict = self.terms.get(chain).is_some_and(|it| it.is_strict);
         if is_strict && keys.is_none() && self.planted != Planted::StrictAdmitsAll {
-            return self.ice_effects.push(SessionEffect::IdentityRequired(*session)); // rule 22
+            return self.deferred.push(Effect::IdentityRequired(*session)); // rule 22
         }
         if self.terms.get(chain).is_some_and(|it| it.requires_encryption)
             && !request.profile.has_ice
         {
-            return self.ice_effects.push(SessionEffect::EncryptionRequired(*session)); // rule 22
+            return self.deferred.push(Effect::EncryptionRequired(*session)); // rule 22
         }
         let newest = known.as_ref().and_then(|known| known.v2.as_ref()).map(|it| it.seq);
         let stale = newest.filter(|newest| *seq <= *newest && self.planted != Planted::OldSeqs);

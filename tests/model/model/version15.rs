@@ -4,8 +4,7 @@
 
 use emnetchain_common::base::ids::{ChainName, Timestamp};
 use emnetchain_service::registry::{
-    BoundKeys, CloseReason, DepartureReason, Effect, JoinPolicy, RoomNotice, Rules, Serial,
-    SessionEffect, SignIn,
+    BoundKeys, CloseReason, DepartureReason, Effect, JoinPolicy, RoomNotice, Rules, Serial, SignIn,
 };
 
 use super::{Client, Due, Model, Name};
@@ -77,15 +76,14 @@ impl Model {
             matches!(effect, Effect::Release { why: CloseReason::Expired, .. })
         };
         self.effects.extract_if(earlier.., is_closing).for_each(drop);
-        self.ice_effects
-            .extend(session.map(|it| SessionEffect::Room(it, RoomNotice::TokenChanged)));
+        self.deferred.extend(session.map(|it| Effect::Room(it, RoomNotice::TokenChanged)));
     }
 
     /// Tells a client that has connected of the removed nodes.
     pub(super) fn list_removals(&mut self, request: &SignIn) {
         if let Some(removals) = self.removals.get(&request.chain) {
             let ids = removals.nodes.iter().map(|(node, _)| Serial(*node)).collect();
-            self.ice_effects.push(SessionEffect::Room(request.session, RoomNotice::Removed(ids)));
+            self.deferred.push(Effect::Room(request.session, RoomNotice::Removed(ids)));
         }
     }
 

@@ -1,7 +1,7 @@
 //! What rules version 4 adds: the `ice` capability (rule 26), and newcomers in a gap (rule 27).
 
 use emnetchain_common::base::ids::{Part, SessionId, Socket};
-use emnetchain_service::registry::{LinkSignal, PathReport, SessionEffect, SignIn};
+use emnetchain_service::registry::{Effect, LinkSignal, PathReport, SignIn};
 
 use super::{Chain, Model, Name, Partner, Planted, at, owns_any};
 
@@ -47,7 +47,7 @@ impl Model {
         let LinkSignal { session, part, link, data, .. } = signal;
         let recipient = self.ice_link(*session, *part, link.0).and_then(|it| self.session_of(it));
         let signal = recipient.map(|to| LinkSignal::new(to, part.opposite(), *link, data.clone()));
-        self.ice_effects.extend(signal.map(SessionEffect::Signal));
+        self.deferred.extend(signal.map(Effect::Signal));
     }
 
     pub(super) fn report_path(&mut self, report: PathReport) {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::{
     base::ids::{Endpoint, SessionId, Timestamp},
-    registry::{Registry, RegistryEvent, RoomNotice, SessionEffect},
+    registry::{Effect, Registry, RegistryEvent, RoomNotice},
 };
 
 /// The most recent events, in a ring buffer.
@@ -49,9 +49,9 @@ impl EventLog {
     }
 
     /// Remembers the notices of an entry that end a session.
-    pub(crate) fn record_room_refusals(&mut self, effects: &[SessionEffect]) {
+    pub(crate) fn record_room_refusals(&mut self, effects: &[Effect]) {
         for effect in effects {
-            if let SessionEffect::Room(session, notice) = effect
+            if let Effect::Room(session, notice) = effect
                 && !matches!(notice, RoomNotice::Done { .. } | RoomNotice::Removed(_))
             {
                 if self.room_refusals.len() >= self.capacity {

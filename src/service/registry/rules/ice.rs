@@ -11,7 +11,7 @@ use crate::{
         ids::{Part, SessionId, Socket},
         vicinity::Vicinity,
     },
-    registry::{LinkSignal, LinkTransport, PathReport, Registry, Serial, SessionEffect, SignIn},
+    registry::{Effect, LinkSignal, LinkTransport, PathReport, Registry, Serial, SignIn},
 };
 
 impl Registry {
@@ -72,7 +72,7 @@ impl Registry {
     /// Forwards a signal to the partner's session. Nothing is stored, because clients resend lost
     /// signals.
     pub(in crate::registry) fn signal(&mut self, signal: &LinkSignal) {
-        self.ice_effects.extend(self.route_signal(signal.clone()).map(SessionEffect::Signal));
+        self.applied.deferred.extend(self.route_signal(signal.clone()).map(Effect::Signal));
     }
 
     /// Readdresses a signal to the sender's partner. Returns `None` if the signal does not name the

@@ -34,7 +34,7 @@ impl Registry {
     pub(in crate::registry) fn certify(&mut self, client: Serial, chain: &ChainName) {
         let Some(issuer) = self.issuer() else { return };
         let Some(bound) = self.account_of(client).and_then(|it| it.keys.as_deref()) else { return };
-        self.certifications.push(Certification {
+        self.applied.certifications.push(Certification {
             effect: self.applied.effects.len(),
             issuer,
             keys: bound.keys,

@@ -35,7 +35,7 @@ impl Registry {
         client: Serial,
     ) -> Option<ChainMembership> {
         let chain = self.client(client).filter(|_| self.rules() >= Rules::V5)?.chain.clone();
-        self.member_changes.push(MemberChange::new(chain, client, client, None));
+        self.applied.member_changes.push(MemberChange::new(chain, client, client, None));
         Some(ChainMembership::confirmed(client))
     }
 
@@ -62,7 +62,7 @@ impl Registry {
             Some(ChainMembership { rank, .. }) => rank,
             None => {
                 let (chain, rank) = (account.chain.clone(), self.next_serial());
-                self.member_changes.push(MemberChange::new(chain, client, rank, None));
+                self.applied.member_changes.push(MemberChange::new(chain, client, rank, None));
                 rank
             }
         };
@@ -138,7 +138,7 @@ impl Registry {
 
     pub(in crate::registry) fn end_membership(&mut self, client: Serial, why: DepartureReason) {
         if let Some(change) = self.account_of(client).and_then(|it| it.departure(why)) {
-            self.member_changes.push(change);
+            self.applied.member_changes.push(change);
             self.edit_account(client, |account| account.membership = None);
         }
     }
@@ -146,7 +146,7 @@ impl Registry {
     /// Removes the records of a client, which ends its membership.
     pub(in crate::registry) fn remove_client(&mut self, client: Serial, why: DepartureReason) {
         let change = self.account_of(client).and_then(|it| it.departure(why));
-        self.member_changes.extend(change);
+        self.applied.member_changes.extend(change);
         if let Some(Record::Client(client)) = self.remove(client) {
             self.forget_answers_of(&client);
             self.update_room_retention(&client.chain);

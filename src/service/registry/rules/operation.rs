@@ -15,7 +15,7 @@ impl Registry {
             self.execute(&command);
             outcome
         });
-        self.operation_verdicts.push((operation.id, verdict));
+        self.applied.operation_verdicts.push((operation.id, verdict));
     }
 
     /// Checks an action against the current state. Returns the unconditional command that carries

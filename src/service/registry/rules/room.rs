@@ -13,8 +13,8 @@ use crate::{
         room::{Grants, MemberAction, RoomError, StateBytes},
     },
     registry::{
-        Attributes, FeedEvent, MemberCommand, Record, Registry, Room, RoomChange, RoomNotice,
-        Serial, SessionEffect, StateWriter, StoredState, policy::NETWORK_QUOTA_FACTOR,
+        Attributes, Effect, FeedEvent, MemberCommand, Record, Registry, Room, RoomChange,
+        RoomNotice, Serial, StateWriter, StoredState, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -122,7 +122,7 @@ impl Registry {
             let writer = writer.max(room.state.writer);
             room.state = StoredState { version, data: data.clone(), request, writer }
         });
-        self.room_changes.push(RoomChange { chain: chain.clone(), rank: None });
+        self.applied.room_changes.push(RoomChange { chain: chain.clone(), rank: None });
         Ok(version)
     }
 
@@ -236,10 +236,12 @@ impl Registry {
     pub(super) fn announce_update(&mut self, client: Serial) {
         let Some(account) = self.account_of(client) else { return };
         let (chain, membership) = (account.chain.clone(), account.membership);
-        self.room_changes.extend(membership.map(|it| RoomChange { chain, rank: Some(it.rank) }));
+        self.applied
+            .room_changes
+            .extend(membership.map(|it| RoomChange { chain, rank: Some(it.rank) }));
     }
 
     pub(super) fn notify(&mut self, session: SessionId, notice: RoomNotice) {
-        self.ice_effects.push(SessionEffect::Room(session, notice));
+        self.applied.deferred.push(Effect::Room(session, notice));
     }
 }

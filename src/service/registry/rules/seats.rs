@@ -40,7 +40,7 @@ impl Registry {
         if let (MatchOutcome::Created, Some((_, number))) = (outcome, room.numbered()) {
             self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(number + 1));
         }
-        self.matches.push(outcome);
+        self.applied.matches.push(outcome);
     }
 
     /// Returns the notice that refuses a newcomer for whom a room has no seat. `is_match` is true

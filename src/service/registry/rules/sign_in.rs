@@ -14,9 +14,9 @@ use crate::{
     base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
         Account, AfterSend, Attributes, BoundKeys, Cause, ChainKey, ChainKind, CheckedSignIn,
-        Client, CloseReason, ConnectionState, DepartureReason, EventKind, Grace, Grants, LastSent,
-        LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile, Record,
-        Refusal, Registry, RoomNotice, Serial, SessionEffect, Side, SignIn, UnlinkedReason,
+        Client, CloseReason, ConnectionState, DepartureReason, Effect, EventKind, Grace, Grants,
+        LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile,
+        Record, Refusal, Registry, RoomNotice, Serial, Side, SignIn, UnlinkedReason,
     },
 };
 
@@ -106,11 +106,11 @@ impl Registry {
         }
         if self.is_strict(chain) && keys.is_none() {
             self.note_refusal(*session, Refusal::BadToken, sockets);
-            return self.ice_effects.push(SessionEffect::IdentityRequired(*session));
+            return self.applied.deferred.push(Effect::IdentityRequired(*session));
         }
         if self.requires_encryption(chain) && !request.profile.has_ice {
             self.note_refusal(*session, Refusal::BadToken, sockets);
-            return self.ice_effects.push(SessionEffect::EncryptionRequired(*session));
+            return self.applied.deferred.push(Effect::EncryptionRequired(*session));
         }
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
             return self.refuse(*session, Refusal::TakenOver { newest }, sockets);

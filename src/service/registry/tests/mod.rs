@@ -35,7 +35,7 @@ struct Script {
     /// The last `seq` or request id that the script has generated.
     seq: u64,
     /// The effects that have not been printed yet.
-    ice_effects: Vec<SessionEffect>,
+    deferred: Vec<Effect>,
     certifications: Vec<Certification>,
 }
 
@@ -49,7 +49,7 @@ impl Script {
             incarnation: 0,
             links: Vec::new(),
             seq: 0,
-            ice_effects: Vec::new(),
+            deferred: Vec::new(),
             certifications: Vec::new(),
         };
         script.start();
@@ -70,11 +70,11 @@ impl Script {
 
     fn apply(&mut self, command: Command) -> Applied {
         let at = self.registry.now();
-        let outcome =
-            self.registry.apply_all(&Proposal { at, batch: None, commands: vec![command] });
-        self.ice_effects.extend(outcome.ice_effects);
-        self.certifications.extend(outcome.certifications);
-        outcome.applied
+        let mut outcome =
+            self.registry.apply(&Proposal { at, batch: None, commands: vec![command] });
+        self.deferred.append(&mut outcome.deferred);
+        self.certifications.append(&mut outcome.certifications);
+        outcome
     }
 
     /// `a.head` is 10.0.0.1:2 and `a.tail` is 10.0.0.1:1; `b` has 10.0.0.2, and so on.
@@ -169,19 +169,14 @@ impl Script {
             }
             Effect::Release { why, .. } => format!("→ {session}: close ({why:?})"),
             Effect::Refuse { why, .. } => format!("→ {session}: silence ({why:?})"),
-        }
-    }
-
-    fn ice_effect(&mut self, effect: &SessionEffect) -> String {
-        let what = match effect {
-            SessionEffect::Signal(LinkSignal { part, link, data, .. }) => {
-                format!("SIGNAL part={} link={} data={data}", part.as_str(), self.link(*link))
+            Effect::Signal(LinkSignal { part, link, data, .. }) => {
+                let (part, link) = (part.as_str(), self.link(*link));
+                format!("→ {session}: SIGNAL part={part} link={link} data={data}")
             }
-            SessionEffect::EncryptionRequired(_) => "ENCRYPTION_REQUIRED".to_owned(),
-            SessionEffect::IdentityRequired(_) => "IDENTITY_REQUIRED".to_owned(),
-            SessionEffect::Room(_, notice) => format!("{notice:?}"),
-        };
-        format!("→ {}: {what}\n", self.sessions[&effect.session()])
+            Effect::EncryptionRequired(_) => format!("→ {session}: ENCRYPTION_REQUIRED"),
+            Effect::IdentityRequired(_) => format!("→ {session}: IDENTITY_REQUIRED"),
+            Effect::Room(_, notice) => format!("→ {session}: {notice:?}"),
+        }
     }
 
     /// Returns a line for each effect of the last command.
@@ -195,8 +190,8 @@ impl Script {
                 write!(lines[effect], " keys={} issuer={issuer} at={}{strict}", keys.nonce, at.0);
         }
         let mut text: String = lines.into_iter().map(|line| line + "\n").collect();
-        for effect in std::mem::take(&mut self.ice_effects) {
-            text += &self.ice_effect(&effect);
+        for effect in std::mem::take(&mut self.deferred) {
+            text += &(self.effect(&effect) + "\n");
         }
         text
     }

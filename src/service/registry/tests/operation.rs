@@ -37,7 +37,7 @@ impl Script {
         args.reject_next()?;
         let mut outcome = self.apply_operation(chain, action);
         self.registry.check()?;
-        self.ice_effects.append(&mut outcome.ice_effects);
+        self.deferred.append(&mut outcome.deferred);
         let verdict = match outcome.operation_verdicts.pop().map(|(_, verdict)| verdict) {
             None => "no verdict".to_owned(),
             Some(Ok(OperationOutcome::PolicySet { policy, removed: 0 })) => {
@@ -50,16 +50,12 @@ impl Script {
             Some(Ok(outcome)) => format!("{outcome:?}"),
             Some(Err(refusal)) => format!("refused {refusal:?}"),
         };
-        Ok(format!("{}→ operator: {verdict}\n", self.effects(&outcome.applied)))
+        Ok(format!("{}→ operator: {verdict}\n", self.effects(&outcome)))
     }
 
-    pub(super) fn apply_operation(
-        &mut self,
-        chain: ChainName,
-        action: OperatorAction,
-    ) -> ApplyOutcome {
+    pub(super) fn apply_operation(&mut self, chain: ChainName, action: OperatorAction) -> Applied {
         let commands = vec![Command::Operate(Box::new(OperatorCommand::new(chain, 0, action)))];
-        self.registry.apply_all(&Proposal { at: self.registry.now(), batch: None, commands })
+        self.registry.apply(&Proposal { at: self.registry.now(), batch: None, commands })
     }
 }
 
@@ -112,6 +108,6 @@ fn an_operation_whose_batch_is_proposed_twice_has_one_verdict() {
         batch: Some(BatchId { instance: InstanceId(1), incarnation: Incarnation(1), number: 1 }),
         commands: vec![Command::Operate(Box::new(operation))],
     };
-    assert!(matches!(registry.apply_all(&proposal).operation_verdicts[..], [(7, Ok(_))]));
-    assert_eq!(registry.apply_all(&proposal).operation_verdicts, []);
+    assert!(matches!(registry.apply(&proposal).operation_verdicts[..], [(7, Ok(_))]));
+    assert_eq!(registry.apply(&proposal).operation_verdicts, []);
 }

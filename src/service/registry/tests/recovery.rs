@@ -25,7 +25,7 @@ impl RestartedCrowd {
 
     pub(crate) fn apply(&mut self, at_ms: u64, command: Command) {
         let proposal = Proposal { at: Timestamp(at_ms), batch: None, commands: vec![command] };
-        let changes = self.registry.apply_all(&proposal).member_changes;
+        let changes = self.registry.apply(&proposal).member_changes;
         self.departures += changes.iter().filter(|change| change.has_ended).count();
     }
 

@@ -56,7 +56,7 @@ impl Script {
         let order = BackEndCommand::new(ChainName(chain.into()), 0, action);
         let commands = vec![Command::Order(Box::new(order))];
         let proposal = Proposal { at: self.registry.now(), batch: None, commands };
-        self.registry.apply_all(&proposal).order_results[0].1
+        self.registry.apply(&proposal).order_results[0].1
     }
 
     /// `set-data SESSION TEXT`; `set-state SESSION TEXT epoch=N version=N [id=N]`; `close SESSION
@@ -142,8 +142,8 @@ impl Script {
     fn ask(&mut self, session: SessionId, action: MemberAction) -> Result<u64, RoomError> {
         self.seq += 1;
         self.apply(Command::Room(Box::new(MemberCommand::new(session, self.seq, action))));
-        match std::mem::take(&mut self.ice_effects).pop() {
-            Some(SessionEffect::Room(_, RoomNotice::Done { result, .. })) => result,
+        match std::mem::take(&mut self.deferred).pop() {
+            Some(Effect::Room(_, RoomNotice::Done { result, .. })) => result,
             other => panic!("{other:?}"),
         }
     }

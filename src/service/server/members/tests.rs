@@ -74,7 +74,7 @@ impl TestRoom {
 
     fn apply(&self, command: Command) {
         let proposal = Proposal { at: Timestamp(0), batch: None, commands: vec![command] };
-        let outcome = mutex::lock(&self.registry).apply_all(&proposal);
+        let outcome = mutex::lock(&self.registry).apply(&proposal);
         self.lists.publish(&outcome.member_changes, &outcome.room_changes);
     }
 

@@ -222,7 +222,7 @@ impl SimulatedInstance {
 
 /// Applies a command while there is no session that its effects could concern.
 fn apply_at_start(registry: &mut Registry, command: Command) {
-    registry.apply_all(&Proposal { at: registry.now(), batch: None, commands: vec![command] });
+    registry.apply(&Proposal { at: registry.now(), batch: None, commands: vec![command] });
 }
 
 fn paused_runtime(idle: Arc<Notify>) -> Runtime {

@@ -13,9 +13,7 @@ use crate::{
         ids::{SessionId, Timestamp},
         mutex,
     },
-    registry::{
-        ApplyOutcome, Command, LinkSignal, Proposal, Registry, Serial, SessionEffect, queue::Queued,
-    },
+    registry::{Applied, Command, Effect, LinkSignal, Proposal, Registry, Serial, queue::Queued},
     server::{MemberLists, Outbox, RegistryReader, SignalForwarder, dispatch_outcome},
 };
 
@@ -40,9 +38,9 @@ impl InstantReplica {
         log_time.plus_ms((clock::now() - instant).as_millis() as u64)
     }
 
-    fn apply(&self, command: Command) -> ApplyOutcome {
+    fn apply(&self, command: Command) -> Applied {
         let proposal = Proposal { at: self.now(), batch: None, commands: vec![command] };
-        mutex::lock(&self.registry).apply_all(&proposal)
+        mutex::lock(&self.registry).apply(&proposal)
     }
 
     /// Applies the sessions' commands, and a tick at each of the registry's deadlines.
@@ -72,7 +70,7 @@ impl SignalForwarder for InstantReplica {
         let routed = registry.route_signal(signal);
         let routed = routed.and_then(|mut it| registry.refresh_signal(&mut it).then_some(it));
         drop(registry);
-        self.outbox.dispatch_ice(routed.map(SessionEffect::Signal).as_slice());
+        self.outbox.dispatch(routed.map(Effect::Signal).as_slice());
     }
 
     fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {

@@ -3,7 +3,7 @@
 use super::{protocol_2::signed_in, *};
 use crate::{
     base::limits::{SIGNAL_BURST, SIGNAL_BYTES_MAX, SIGNAL_INTERVAL},
-    registry::{LinkSignal, Serial, SessionEffect},
+    registry::{Effect, LinkSignal, Serial},
 };
 
 const SIGNAL: &str = r#"{"msg":"SIGNAL","part":"tail","link":5,"data":"x"}"#;
@@ -36,10 +36,9 @@ async fn signals_cannot_end_the_session_of_a_slow_reader() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = signed_in(&mut bench).await;
     let data = "x".repeat(SIGNAL_BYTES_MAX);
-    let effect =
-        [SessionEffect::Signal(LinkSignal::new(session, Part::Head, Serial(5), data.clone()))];
+    let effect = [Effect::Signal(LinkSignal::new(session, Part::Head, Serial(5), data.clone()))];
     let is_full = (0..50_000).any(|_| {
-        bench.outbox.dispatch_ice(&effect);
+        bench.outbox.dispatch(&effect);
         signals(&bench, "slow_reader") >= 20
     });
     assert!(is_full, "the socket's buffers are finite");

@@ -110,8 +110,7 @@ impl Backend for Fake {
         self.changes.fetch_add(1, Ordering::Relaxed);
         let mut story = self.story.lock().unwrap();
         let at = story.registry.now();
-        let outcome =
-            story.registry.apply_all(&Proposal { at, batch: None, commands: vec![command] });
+        let outcome = story.registry.apply(&Proposal { at, batch: None, commands: vec![command] });
         self.verdicts.lock().unwrap().extend(outcome.operation_verdicts);
         std::future::ready(Ok(())).boxed()
     }

@@ -60,7 +60,7 @@ impl FloodedRegistry {
                     self.told.insert((session, Part::Head), ip);
                 }
                 Effect::Refuse { .. } => self.refused += 1,
-                Effect::Tell { .. } | Effect::Release { .. } => {}
+                _ => {}
             }
         }
     }
