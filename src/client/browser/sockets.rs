@@ -6,7 +6,6 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,
-    time::Duration,
 };
 
 use super::{
@@ -15,6 +14,7 @@ use super::{
 };
 use crate::{
     base::{
+        backoff::Backoff,
         clock::{self, Instant},
         limits::WEBSOCKET_MESSAGE_BYTES_MAX,
         sanitise::plain,
@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The first and the longest wait for a handshake. It doubles after each round without success.
-const HANDSHAKE_TIMEOUT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
+const HANDSHAKE_TIMEOUT: Backoff = Backoff::from_millis(1000, 8000);
 
 /// The handshakes to one URL beyond which a relay's socket waits. Chromium delays each new one by a
 /// time that doubles with the number of those that are pending.
@@ -103,9 +103,9 @@ impl PageSockets {
     /// Returns false if no URL is left.
     fn dial_next(&mut self, mut dial: Box<SessionDial>, request: Vec<u8>) -> bool {
         let Some(url) = dial.remaining.pop_front() else { return false };
-        let [first, longest] = HANDSHAKE_TIMEOUT;
-        let timeout = longest.min(first * (1 << self.failed_rounds.min(8)));
-        dial.deadline = clock::now() + if dial.is_only_url { longest } else { timeout };
+        let timeout = HANDSHAKE_TIMEOUT.doubled(self.failed_rounds);
+        dial.deadline =
+            clock::now() + if dial.is_only_url { HANDSHAKE_TIMEOUT.max } else { timeout };
         self.open(url, SocketPurpose::Session(dial), request);
         true
     }
@@ -212,7 +212,7 @@ impl PageSockets {
         };
         // A browser delays handshakes, so a slow line is presumed until HELLO gives a sample.
         let (connection, at) = (dial.connection, address_of(&socket.url));
-        let handshake = HANDSHAKE_TIMEOUT[0] / 3;
+        let handshake = HANDSHAKE_TIMEOUT.first / 3;
         driver.handle(Input::Connected { connection, at, alternatives, handshake });
     }
 

@@ -1,6 +1,7 @@
 //! Primitives that every layer uses: identifiers, limits, the clock, text sanitising, the storage
 //! encoding and the async runtime.
 
+pub mod backoff;
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod codec;

@@ -13,7 +13,7 @@ use super::{
     tls::MaybeTls,
 };
 use crate::{
-    base::{clock, log},
+    base::{backoff::Backoff, clock, log},
     net::listen,
     platform::sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
 };
@@ -30,8 +30,7 @@ use tokio::{
 const SOCKET_BUFFER_BYTES: usize = 16 * 1024;
 
 /// The initial and the maximum backoff when the system is out of descriptors or memory.
-const ACCEPT_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(50), Duration::from_millis(200));
+const ACCEPT_BACKOFF: Backoff = Backoff::from_millis(50, 200);
 
 /// Binds a TCP listener. Its options are inherited by the connections that it accepts.
 ///
@@ -108,7 +107,7 @@ impl Acceptor {
             };
             match accepted {
                 Ok((stream, peer, _capacity)) => {
-                    backoff.pause = None;
+                    backoff.pause = Duration::ZERO;
                     sessions.spawn(self.factory.enter(self.protocol, self.wrap(stream), peer));
                 }
                 Err(error) => match accept_failure(&error) {
@@ -170,15 +169,14 @@ fn check(ended: Result<(), JoinError>) -> Result<(), ServerError> {
 /// The backoff and log throttling of the accept loop while descriptors or memory are short.
 #[derive(Debug, Default)]
 struct AcceptBackoff {
-    pause: Option<Duration>,
+    pause: Duration,
     logged: Option<Instant>,
 }
 
 impl AcceptBackoff {
     fn next_pause(&mut self) -> Duration {
-        let pause = self.pause.map_or(ACCEPT_BACKOFF.0, |last| (last * 2).min(ACCEPT_BACKOFF.1));
-        self.pause = Some(pause);
-        pause
+        self.pause = ACCEPT_BACKOFF.next(self.pause);
+        self.pause
     }
 
     /// Returns true at most once a second, to throttle the warning.

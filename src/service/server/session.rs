@@ -46,6 +46,7 @@ use super::{
 };
 use crate::{
     base::{
+        backoff::Backoff,
         clock,
         ids::{ChainName, SessionId, Timestamp},
         limits::{DISCARDED_BYTES_MAX, JUNK_BYTES_MAX},
@@ -62,8 +63,7 @@ use crate::{
 };
 
 /// The initial and the maximum interval between polls for unacknowledged bytes.
-const CONFIRM_BACKOFF: (Duration, Duration) =
-    (Duration::from_millis(1), Duration::from_millis(100));
+const CONFIRM_BACKOFF: Backoff = Backoff::from_millis(1, 100);
 
 /// How long a half-closed client's kernel has to acknowledge an offer (chain rule 15). On a line
 /// with a short round trip, TCP sends the offer four times meanwhile.
@@ -504,7 +504,7 @@ impl Session {
     async fn confirm(&self) -> Next {
         let stream = self.connection.stream();
         let deadline = clock::now() + CONFIRM_TIMEOUT;
-        let mut pause = CONFIRM_BACKOFF.0;
+        let mut pause = CONFIRM_BACKOFF.first;
         loop {
             match stream.is_acknowledged() {
                 Ok(true) => break,
@@ -521,7 +521,7 @@ impl Session {
                 return Next::Continue; // `Stop` or `Evict` is queued
             }
             sleep(pause).await;
-            pause = (pause * 2).min(CONFIRM_BACKOFF.1);
+            pause = CONFIRM_BACKOFF.next(pause);
         }
         self.submit(Command::Delivered { session: self.session() }.into()).await;
         Next::Continue

@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use crate::{base::clock::Instant, client::core::action::ConnectionId};
+use crate::{
+    base::{backoff::Backoff, clock::Instant},
+    client::core::action::ConnectionId,
+};
 
 /// The initial backoff, before jitter. It doubles with each attempt.
 const BACKOFF_INITIAL: Duration = Duration::from_millis(250);
@@ -83,7 +86,7 @@ impl Connector {
         backoff_max: Duration,
         jitter: f64,
     ) {
-        let longest = BACKOFF_INITIAL.saturating_mul(1 << self.attempts.min(16)).min(backoff_max);
+        let longest = Backoff { first: BACKOFF_INITIAL, max: backoff_max }.doubled(self.attempts);
         self.attempts += 1;
         self.dialled_at = Some(now);
         self.not_before = Some(now + longest.mul_f64(jitter));

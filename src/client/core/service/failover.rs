@@ -8,7 +8,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use super::connector::Alternatives;
-use crate::client::url::ADDRESSES_MAX;
+use crate::{base::backoff::Backoff, client::url::ADDRESSES_MAX};
 
 /// HELLO takes one round trip, two with TLS.
 const HELLO_TIMEOUT: Duration = Duration::from_millis(400);
@@ -64,10 +64,11 @@ impl Failover {
     }
 
     pub(super) fn hello_timeout(&self) -> Duration {
-        let timeout = doubled(HELLO_TIMEOUT, self.hello_timeouts);
+        let timeout =
+            Backoff { first: HELLO_TIMEOUT, max: TIMEOUT_MAX }.doubled(self.hello_timeouts);
         match self.alternatives {
-            Alternatives::None => timeout.clamp(ONLY_INSTANCE_HELLO_TIMEOUT, TIMEOUT_MAX),
-            Alternatives::Tried | Alternatives::Untried => timeout.min(TIMEOUT_MAX),
+            Alternatives::None => timeout.max(ONLY_INSTANCE_HELLO_TIMEOUT),
+            Alternatives::Tried | Alternatives::Untried => timeout,
         }
     }
 
@@ -76,10 +77,7 @@ impl Failover {
             return TIMEOUT_MAX;
         }
         // The first expiry may be an election, and the next instance the leader that was cut off.
-        doubled(WELCOME_TIMEOUT, self.welcome_timeouts.saturating_sub(1)).min(TIMEOUT_MAX)
+        let backoff = Backoff { first: WELCOME_TIMEOUT, max: TIMEOUT_MAX };
+        backoff.doubled(self.welcome_timeouts.saturating_sub(1))
     }
-}
-
-fn doubled(first: Duration, times: u32) -> Duration {
-    first * (1 << times.min(8))
 }

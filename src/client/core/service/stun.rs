@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::{
-    base::{clock::Instant, log},
+    base::{backoff::Backoff, clock::Instant, log},
     wire::stun::client::{binding_request, parse_response},
 };
 
@@ -18,7 +18,7 @@ use crate::{
 const STAGGER: Duration = Duration::from_millis(150);
 
 /// First and longest pause after a round of requests, before jitter.
-const BACKOFF: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(4)];
+const BACKOFF: Backoff = Backoff::from_millis(250, 4000);
 
 /// How long a join waits for STUN. ICE can do without the public address, and the node announces a
 /// late one in another CONNECT. But that costs a write, so the wait covers a round trip to another
@@ -135,7 +135,7 @@ impl StunClient {
         let index = pending.sent % count;
         // The transaction id is random, so nodes that start together fall out of step.
         let jitter = 0.5 + f64::from(pending.transaction[round % 12]) / 255.0;
-        let backoff = (BACKOFF[0] * (1 << round.min(8))).min(BACKOFF[1]).mul_f64(jitter);
+        let backoff = BACKOFF.doubled(round.try_into().unwrap_or(u32::MAX)).mul_f64(jitter);
         pending.sent += 1;
         pending.send_at = now + if index + 1 < count { STAGGER } else { backoff };
         Some((pending.reflectors[index], binding_request(pending.transaction)))

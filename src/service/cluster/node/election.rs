@@ -36,6 +36,7 @@ use super::{
 };
 use crate::{
     base::{
+        backoff::Backoff,
         clock,
         ids::InstanceId,
         log,
@@ -262,7 +263,7 @@ impl<'a> Election<'a> {
 
 /// Returns a random delay for a disk whose syncs take `sync`, after `failed` failed campaigns.
 fn jitter(sync: Duration, failed: u32) -> Duration {
-    let range = (JITTER_RANGE + 4 * sync).saturating_mul(1 << failed.min(5)).min(JITTER_RANGE_MAX);
+    let range = Backoff { first: JITTER_RANGE + 4 * sync, max: JITTER_RANGE_MAX }.doubled(failed);
     let range = u64::try_from(range.as_millis()).unwrap_or(u64::MAX);
     JITTER_MIN + Duration::from_millis(Runtime::thread_rng().random_range(0..=range))
 }

@@ -7,7 +7,7 @@ use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
 use crate::{
-    base::{ids::InstanceId, log},
+    base::{backoff::Backoff, ids::InstanceId, log},
     cluster::{
         rpc::{
             CallError, snapshot,
@@ -23,7 +23,7 @@ use crate::{
 
 /// The initial and the maximum pause after the follower has refused a snapshot, for example because
 /// its disk is full.
-const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+const BACKOFF: Backoff = Backoff::from_millis(1000, 30_000);
 
 /// One attempt to send a snapshot.
 pub(super) struct SnapshotSender<'a> {
@@ -51,7 +51,7 @@ impl SnapshotSender<'_> {
         match &sent {
             Ok(_) => transfers.end_snapshot(target),
             Err(CallError::Failed(why)) => {
-                *backoff = (2 * *backoff).clamp(BACKOFF.0, BACKOFF.1);
+                *backoff = BACKOFF.next(*backoff);
                 let refused = progress(0, Some(why.clone()));
                 log::warn!(peer = target.0, retry_in = ?backoff, "instance {} {refused}", target.0);
                 transfers.record_snapshot(target, refused);

@@ -30,7 +30,7 @@ use super::{
     receipt,
 };
 use crate::{
-    base::{ids::InstanceId, log, mutex, runtime},
+    base::{backoff::Backoff, ids::InstanceId, log, mutex, runtime},
     cluster::rpc::transport::{Lane, Stream, Transport},
     storage::raft_types::{Member, TypeConfig},
 };
@@ -43,7 +43,7 @@ const WRITE_BYTES: usize = 256 * 1024;
 
 /// The initial and the maximum backoff before an unreachable member is dialled again. The backoff
 /// ends early if the member connects to this instance.
-const PAUSE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(400));
+const PAUSE: Backoff = Backoff::from_millis(50, 400);
 
 /// A connection is closed if nothing arrives for this long while a request is outstanding.
 pub(in crate::cluster) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -211,7 +211,7 @@ struct LinkTarget {
 
 impl LinkTarget {
     async fn run(self, mut queue: mpsc::Receiver<Outgoing>) {
-        let mut pause = PAUSE.0;
+        let mut pause = PAUSE.first;
         while let Some(first) = queue.recv().await {
             if first.answer.is_closed() {
                 continue; // the caller has stopped waiting
@@ -221,7 +221,7 @@ impl LinkTarget {
             let arrival = self.transport.arrival(self.target);
             match self.transport.connect(self.target, &self.member, self.lane).await {
                 Ok(stream) => {
-                    pause = PAUSE.0;
+                    pause = PAUSE.first;
                     tokio::select! {
                         biased;
                         ended = run_connection(stream, first, &mut queue, &self.on_receipt) => {
@@ -241,7 +241,7 @@ impl LinkTarget {
                     self.log_failure("cannot connect", &error);
                     refuse(first, &error);
                     fail_all(&mut queue, &error, (pause, arrival)).await;
-                    pause = (pause * 2).min(PAUSE.1);
+                    pause = PAUSE.next(pause);
                 }
             }
         }

@@ -239,7 +239,7 @@ impl Paths {
         self.renew_dormant_consent(now);
         // A round costs kilobytes, so it waits until the link is used again.
         if self.pace != CheckPace::Dormant
-            && self.retries.poll(is_relayed, times.to_peer(8, BACKOFF[0]), now)
+            && self.retries.poll(is_relayed, times.to_peer(8, BACKOFF.first), now)
         {
             self.restart_direct();
             self.add_candidates(now);

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use crate::base::clock::Instant;
+use crate::base::{backoff::Backoff, clock::Instant};
 
 /// The first and the longest wait for a round. The longest outlasts the entry that a failed round
 /// leaves in a NAT.
-pub(super) const BACKOFF: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(128)];
+pub(super) const BACKOFF: Backoff = Backoff::from_millis(8000, 128_000);
 
 /// The rounds of one link.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ impl DirectRetries {
         if is_due {
             self.follow(self.round.saturating_add(1));
         }
-        let wait = (first_wait * (1 << self.doublings.min(8))).min(BACKOFF[1]);
+        let wait = Backoff { first: first_wait, ..BACKOFF }.doubled(self.doublings);
         self.due_at = is_relayed.then(|| self.due_at.unwrap_or(now + wait));
         is_due
     }

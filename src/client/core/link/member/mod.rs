@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     base::{
+        backoff::Backoff,
         clock::Instant,
         ids::{MemberId, Part, PartExt as _},
         log::debug,
@@ -58,7 +59,7 @@ const IN_USE_FOR: Duration = Duration::from_secs(5);
 const STABLE_AFTER: Duration = Duration::from_secs(15);
 
 /// The first and the longest wait after a wanted link has failed.
-const BACKOFF: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(128)];
+const BACKOFF: Backoff = Backoff::from_millis(4000, 128_000);
 
 /// What a member link has beyond a neighbour link.
 #[derive(Debug)]
@@ -353,5 +354,5 @@ impl Links {
 }
 
 fn backoff(failures: u32) -> Duration {
-    (BACKOFF[0] * (1 << (failures - 1).min(8))).min(BACKOFF[1])
+    BACKOFF.doubled(failures - 1)
 }

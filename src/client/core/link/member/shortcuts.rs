@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::{STABLE_AFTER, failures::FailureTable, signal::ShortcutWord};
 use crate::{
     base::{
+        backoff::Backoff,
         clock::Instant,
         ids::{MemberId, Part, PartExt as _},
         log::debug,
@@ -33,7 +34,7 @@ const JOIN_DELAY: Duration = Duration::from_millis(500);
 const NEIGHBOUR_PRECEDENCE: Duration = Duration::from_secs(6);
 
 /// The least time between two questions, which doubles with each round that had a failure.
-const BACKOFF: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(1800)];
+const BACKOFF: Backoff = Backoff::from_millis(1000, 1_800_000);
 
 /// The longest such time if the number of members is out of date. Failed shortcuts must not delay
 /// that answer, because the mesh depends on it.
@@ -167,7 +168,7 @@ impl ShortcutSearch {
     }
 
     fn backoff(&self) -> Duration {
-        (BACKOFF[0] * (1 << self.failed_rounds.min(16))).min(BACKOFF[1])
+        BACKOFF.doubled(self.failed_rounds)
     }
 
     fn ask_soon(&mut self, now: Instant) {

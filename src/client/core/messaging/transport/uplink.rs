@@ -10,6 +10,7 @@
 use std::time::Duration;
 
 use super::super::clock::LocalTime;
+use crate::base::backoff::Backoff;
 
 /// The budget in bytes per second: of a new node, the lowest, and the highest. The first carries
 /// 500 bytes at 60 Hz to 15 members. Above the last, a stream is a transfer, for which the chain's
@@ -35,7 +36,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(1);
 const STEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The shortest and the longest wait between a cut and the next step up.
-const PROBE_WAIT: [Duration; 2] = [Duration::from_secs(4), Duration::from_secs(64)];
+const PROBE_WAIT: Backoff = Backoff::from_millis(4000, 64_000);
 
 /// After this time without congestion, the node assumes that its line has changed.
 const FORGET_AFTER: Duration = Duration::from_secs(120);
@@ -92,7 +93,7 @@ impl Default for UplinkBudget {
             delivered: ByteRate::default(),
             cut_at: LocalTime::START - FORGET_AFTER,
             step_at: LocalTime::START,
-            probe_wait: PROBE_WAIT[0],
+            probe_wait: PROBE_WAIT.first,
             is_limiting: false,
             is_probing: false,
         }
@@ -105,7 +106,7 @@ impl UplinkBudget {
         self.demand.add((payload_bytes + COPY_OVERHEAD) as u64, now);
         if self.cut_at + FORGET_AFTER <= now {
             self.budget = self.budget.max(BUDGET_INITIAL);
-            self.probe_wait = PROBE_WAIT[0];
+            self.probe_wait = PROBE_WAIT.first;
             self.is_probing = false;
         }
     }
@@ -133,7 +134,7 @@ impl UplinkBudget {
             // A congested uplink delivers all that it can. The rest is left for the queue to drain.
             self.budget = (self.budget.min(self.delivered.rate) * 7 / 10).max(BUDGET_MIN);
             if std::mem::take(&mut self.is_probing) {
-                self.probe_wait = (self.probe_wait * 2).min(PROBE_WAIT[1]);
+                self.probe_wait = PROBE_WAIT.next(self.probe_wait);
             }
             self.cut_at = now;
             self.step_at = now + self.probe_wait;
