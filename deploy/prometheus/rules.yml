@@ -315,7 +315,7 @@ groups:
           runbook: deploy/RUNBOOK.md#repairs-wait
 
       - alert: EMNetChainChainBroken
-        # `_other` sums many chains, and in a busy service some chain is always under repair. So
+        # `_other` sums many rooms, and in a busy service some chain is always under repair. So
         # `_other` counts only if a single chain has been broken for at least 60 s.
         expr: |
           max by (job, chain) (
@@ -330,7 +330,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: >-
-            {{ $labels.job }}: {{ if eq $labels.chain "_other" }}one or more chains have{{ else }}chain
+            {{ $labels.job }}: {{ if eq $labels.chain "_other" }}one or more rooms have{{ else }}room
             {{ $labels.chain }} has{{ end }} {{ $value }} broken links
           runbook: deploy/RUNBOOK.md#a-chain-is-broken
 

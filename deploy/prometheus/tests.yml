@@ -457,7 +457,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, chain: blue, severity: warning}
             exp_annotations:
-              summary: "emnetchain: chain blue has 1 broken links"
+              summary: "emnetchain: room blue has 1 broken links"
               runbook: deploy/RUNBOOK.md#a-chain-is-broken
       - eval_time: 15m
         alertname: EMNetChainRepairStuck
@@ -794,7 +794,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, chain: _other, severity: warning}
             exp_annotations:
-              summary: "emnetchain: one or more chains have 1 broken links"
+              summary: "emnetchain: one or more rooms have 1 broken links"
               runbook: deploy/RUNBOOK.md#a-chain-is-broken
 
   - name: a stale replica raises no alert about chains
