@@ -5,7 +5,7 @@
 //! messages directly.
 //!
 //! **To write an application, start with [`Node::builder`](client::Node::builder).** This program
-//! joins the chain `blue`, greets its members, and prints what they send:
+//! joins the room `blue`, greets its members, and prints what they send:
 //!
 //! ```no_run
 //! use emnetchain::client::{Node, NodeEvent};

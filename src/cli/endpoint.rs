@@ -51,7 +51,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(10);
 const RESPONSE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The target of [`AdminEndpoint::probe`]. A proxy for back ends passes this path on, unlike
-/// `/livez`, and an instance rejects it without any work because it names no chain.
+/// `/livez`, and an instance rejects it without any work because it names no room.
 const PROBE_PATH: &str = "/api/v1/room";
 
 /// The HTTP address of an instance or of its proxy, and the admin token for it.

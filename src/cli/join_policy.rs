@@ -1,4 +1,4 @@
-//! `EMNetChain chain create`, `change`, `delete`, `drop` and `remove`: manage who may join a chain,
+//! `EMNetChain room create`, `change`, `delete`, `drop` and `remove`: manage who may join a room,
 //! and remove its clients.
 
 use std::path::Path;
@@ -55,7 +55,7 @@ fn count_clients(client: &AdminClient, name: &str) -> Option<u64> {
     Some(window.totals.clients)
 }
 
-/// Posts a chain's name to the route of `chain delete` or `chain drop`.
+/// Posts a room's name to the route of `room delete` or `room drop`.
 pub(super) fn remove(
     client: &AdminClient,
     route: &str,

@@ -31,7 +31,7 @@ pub(super) fn output_path() -> impl TypedValueParser<Value = PathBuf> {
     })
 }
 
-/// Rejects the empty name, so that an unset shell variable cannot select the default chain.
+/// Rejects the empty name, so that an unset shell variable cannot select the default room.
 pub(super) fn chain_name(text: &str) -> Result<String, ValueError> {
     if text.is_empty() || ChainName::parse(text).is_none() {
         return Err(ValueError(format!(

@@ -69,7 +69,7 @@ pub struct ChainBuilder {
 }
 
 impl Node {
-    /// Returns a builder for a node that will join the chain at `url`; see [`ServiceUrl`] for the
+    /// Returns a builder for a node that will join the room at `url`; see [`ServiceUrl`] for the
     /// syntax. If the instances have no common DNS name, give their URLs separated by commas. Set
     /// any options, and then call [`ChainBuilder::join`] or [`ChainBuilder::join_blocking`].
     ///
@@ -119,12 +119,12 @@ impl ChainBuilder {
         Self { options, ..self }
     }
 
-    /// Sets the name of the chain to join. The URL must then name no chain, or the join fails.
+    /// Sets the name of the room to join. The URL must then name no room, or the join fails.
     ///
     /// Use this method for a name that comes from a user, because the name is checked: the join
     /// fails unless it has 1 to 64 ASCII letters, digits, `-`, `.` and `_`, or is a name with seats
     /// that [`NodeSender::room`] has returned. Pasted into a URL, an empty name would select the
-    /// default chain, and a `?` would begin the URL's options.
+    /// default room, and a `?` would begin the URL's options.
     ///
     /// # Examples
     /// ```no_run
@@ -185,7 +185,7 @@ impl ChainBuilder {
         self
     }
 
-    /// Sets the chain's shared token; see [`NodeOptions::token`].
+    /// Sets the room's shared token; see [`NodeOptions::token`].
     pub fn token(mut self, token: impl Into<String>) -> Self {
         self.options.token = token.into();
         self
@@ -272,7 +272,7 @@ impl ChainBuilder {
         self
     }
 
-    /// Subscribes to the chain's members and its host. Off by default.
+    /// Subscribes to the room's members and its host. Off by default.
     ///
     /// The node then gets [`NodeEvent::Joined`], [`NodeEvent::Left`] and [`NodeEvent::Host`], or
     /// [`NodeEvent::WatchFailed`] if the service cannot list members. After a reconnect, or while

@@ -161,7 +161,7 @@ impl fmt::Display for LinkPath {
 /// The reason why a link ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The neighbour left the chain or closed the link.
+    /// The neighbour left the room or closed the link.
     Left,
     /// Never reported: a link survives a change of address.
     Moved,

@@ -1,4 +1,4 @@
-//! The node of a chain: its session with the service, its links and its messaging.
+//! The node of a room: its session with the service, its links and its messaging.
 //!
 //! **This crate is not an API.** Its items are `pub` for the other crates of the workspace, and
 //! change in any release. Depend on `EMNetChain`, which re-exports the stable part.

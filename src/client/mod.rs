@@ -1,4 +1,4 @@
-//! The client library: joins a chain as a *node*, and exchanges messages with the other members.
+//! The client library: joins a room as a *node*, and exchanges messages with the other members.
 //! Start with [`Node::builder`]. The node then maintains its links in a background task.
 //!
 //! ```no_run
@@ -22,7 +22,7 @@
 //!
 //! | type | purpose |
 //! |---|---|
-//! | [`Node`] | reads [`NodeEvent`]s and leaves the chain; also has all methods of `NodeSender` |
+//! | [`Node`] | reads [`NodeEvent`]s and leaves the room; also has all methods of `NodeSender` |
 //! | [`NodeSender`] | sends, flushes, lists the members and changes the room, from any task |
 //! | [`BlockingNode`] | a node without async, for game loops and scripts |
 //!
@@ -30,7 +30,7 @@
 //! *tail* faces the neighbour that joined before it, and its *head* faces the neighbour that joined
 //! after it. The first node has no tail neighbour, and the newest node has no head neighbour.
 //!
-//! # Staying in the chain
+//! # Staying in the room
 //!
 //! The service introduces the node to its neighbours. The node connects to them with ICE, directly
 //! or through the service's relay, and exchanges heartbeats with them. A neighbour that leaves says
@@ -43,7 +43,7 @@
 //! With [`ChainBuilder::secret_file`], a program that crashed or called [`Node::detach`] keeps its
 //! id and its key when it restarts. It keeps its position only if it returns before its neighbours
 //! have linked to each other, which takes about two seconds. Otherwise it joins at the end of the
-//! chain. It is not owed the messages that were sent before it restarted.
+//! room. It is not owed the messages that were sent before it restarted.
 //!
 //! # Security
 //!
@@ -125,7 +125,7 @@ pub use crate::base::{
 pub use self::io::linkless;
 use crate::base::{plaintext::NeedsTls, sanitise::shorten};
 
-/// An error from joining a chain. An unreachable service is not an error: the node keeps retrying,
+/// An error from joining a room. An unreachable service is not an error: the node keeps retrying,
 /// and reports the cause in [`Status::trouble`].
 #[derive(Debug, thiserror::Error)]
 pub enum JoinFailed {

@@ -141,7 +141,7 @@ fn with_listed_chains_the_relay_is_checked_only_on_request() {
     assert_eq!(run(&service, &["chain", "create", "red", "--token-file", token]).0, 0);
     let url = url(&service, "127.0.0.1:{}/red");
     Report::of(&[&url, "--token-file", token], 0)
-        .has("join", "skip", "only listed chains")
+        .has("join", "skip", "only listed rooms")
         .has("join", "skip", "the token was not checked")
         .has("relay", "skip", "--join");
     Report::of(&[&url, "--join"], 69).has("join", "fail", "--token-file");

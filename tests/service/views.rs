@@ -275,7 +275,7 @@ fn explain_reports_that_the_instance_of_a_pending_request_died() {
     let request = format!("(request {dying}-1-1 at instance {dying})");
     assert_says(
         &page,
-        &[&request, "the grace period for resuming", "It is the newest of its chain"],
+        &[&request, "the grace period for resuming", "It is the newest of its room"],
     );
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{access::PrivateEntries, content::FileContent, list::ListTotals};
 
-/// Tells these messages from those of other programs in the chain. The last byte is the version.
+/// Tells these messages from those of other programs in the room. The last byte is the version.
 const PREFIX: &[u8] = b"EMFT\x01";
 
 /// Bounds all texts and lists, and what decoding them allocates.
@@ -100,7 +100,7 @@ pub(super) enum ReceiverState {
     Confirmed,
     /// It will not have every file.
     Refused { reason: String },
-    /// It is leaving the chain without the file.
+    /// It is leaving the room without the file.
     Stopped,
 }
 

@@ -1,4 +1,4 @@
-//! Joins a chain through one instance, which shows that it has a quorum; checks the relay, which
+//! Joins a room through one instance, which shows that it has a quorum; checks the relay, which
 //! only members may use; and leaves.
 
 use std::{io, net::UdpSocket, time::Duration};
@@ -27,12 +27,12 @@ const WELCOME_TIMEOUT: Duration = Duration::from_secs(8);
 const QUORUM_ADVICE: &str = "run `EMNetChain cluster status` there; a majority of the voters must \
                              be running, and reach each other's Raft port";
 
-/// The chain to join.
+/// The room to join.
 #[derive(Clone)]
 pub(super) enum TrialChain {
-    /// One with a random name, so that no member of a real chain notices.
+    /// One with a random name, so that no member of a real room notices.
     Temporary,
-    /// The URL's chain. An empty name or token is omitted.
+    /// The URL's room. An empty name or token is omitted.
     Named { name: String, token: String, access_token: String, secret: Option<PlaintextSecret> },
 }
 
@@ -80,7 +80,7 @@ pub(super) async fn check(
         let advice = findings[0].advice.clone().unwrap_or_default();
         survey
             .findings
-            .push(relay.skip("not checked: only a member of a chain may use it", advice));
+            .push(relay.skip("not checked: only a member of a room may use it", advice));
     }
     // Also after a timeout, because the join may still be stored.
     let left = connection.ask(&NodeRequest::Leave, "BYE", STEP_TIMEOUT).await;
@@ -125,29 +125,29 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
     let advice = match (code(error), chain) {
         (_, TrialChain::Temporary) if lacks_access => {
             return topic.skip(
-                "it requires access tokens, so a temporary chain was refused",
-                "put an empty chain in the URL, and add --join and --access-token-file",
+                "it requires access tokens, so a temporary room was refused",
+                "put an empty room in the URL, and add --join and --access-token-file",
             );
         }
         _ if lacks_access => {
-            "make a token for this chain with `EMNetChain token`, and add --access-token-file"
+            "make a token for this room with `EMNetChain token`, and add --access-token-file"
         }
-        _ if is(ROOM_CLOSED) => "have the host open the room, or name another chain",
+        _ if is(ROOM_CLOSED) => "have the host open the room, or name another room",
         _ if is(ROOM_FULL) => "name a room that has a free seat",
         _ if is(REMOVED) => "wait for the end of the ban, or use the token of another user",
         (Some(Code::BadToken), TrialChain::Temporary) => {
             return topic.skip(
-                "ready, but it admits only listed chains, so a temporary one was refused",
-                "create an empty chain with `EMNetChain chain create`, put it in the URL, and add \
+                "ready, but it admits only listed rooms, so a temporary one was refused",
+                "create an empty room with `EMNetChain room create`, put it in the URL, and add \
                  --join",
             );
         }
-        (Some(Code::BadToken), _) => "check the chain's name, and pass its token with --token-file",
+        (Some(Code::BadToken), _) => "check the room's name, and pass its token with --token-file",
         (Some(Code::BadMessage), _) => {
             "check that the URL has the port of --chain-addr, and the token"
         }
         (Some(Code::ChainFull), _) => {
-            "raise the chain's limit with `EMNetChain chain change --max`"
+            "raise the room's limit with `EMNetChain room change --max`"
         }
         (Some(Code::TooMany), _) => {
             "the service, or this address's share of it, is full: raise its limits, or try later"

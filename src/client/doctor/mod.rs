@@ -45,7 +45,7 @@ use crate::base::{ids::is_local, web_url::WebSocketUrl};
 /// The most addresses that are checked from each source: the URL, and what instances advertise.
 const ADDRESSES_MAX: usize = 16;
 
-/// Runs all checks. It joins a temporary chain, or the URL's if `joins_own_chain` is set.
+/// Runs all checks. It joins a temporary room, or the URL's if `joins_own_chain` is set.
 ///
 /// # Errors
 ///
@@ -235,7 +235,7 @@ impl Doctor {
         (findings, urls.concat())
     }
 
-    /// Returns the chain to join, and reports what that leaves unchecked.
+    /// Returns the room to join, and reports what that leaves unchecked.
     fn choose_chain(&mut self, tokens: [&str; 2], joins_own_chain: bool) -> TrialChain {
         let topic = DoctorCheck::Join.of(&self.service.chain);
         if joins_own_chain {
@@ -245,8 +245,8 @@ impl Doctor {
             return TrialChain::Named { name, token, access_token, secret };
         }
         if tokens != ["", ""] {
-            let detail = "the token was not checked, as that means joining the chain";
-            self.findings.push(topic.skip(detail, "add --join; the chain's members will notice"));
+            let detail = "the token was not checked, as that means joining the room";
+            self.findings.push(topic.skip(detail, "add --join; the room's members will notice"));
         }
         TrialChain::Temporary
     }

@@ -40,7 +40,7 @@ pub enum DeliveryError {
         /// See [`Self::is_expected`].
         is_expected: bool,
     },
-    /// The messages were dropped, because there was no other node in the chain.
+    /// The messages were dropped, because there was no other node in the room.
     #[error("messages that were dropped because the node was alone: {messages}")]
     #[non_exhaustive]
     Alone {

@@ -20,14 +20,14 @@ pub use self::{blocking::BlockingNode, error::DeliveryError, sender::NodeSender}
 use super::{core::CloseMode, driver::node_queue::NodeEventReceiver, node_event::NodeEvent};
 use crate::base::limits::LINK_DELIVERY_TIMEOUT;
 
-/// A node in a chain, created with [`Self::builder`]. It is a [`Stream`] of events, and has all
+/// A node in a room, created with [`Self::builder`]. It is a [`Stream`] of events, and has all
 /// methods of [`NodeSender`].
 ///
 /// Keep reading the events. Once 32 MiB are unread, the members that send to this node have to
 /// wait. If the program then reads nothing for 8 seconds, it misses messages ([`NodeEvent::Gap`]).
 /// Of the unread unreliable messages, the node keeps the newest 1 MiB.
 ///
-/// A node that is dropped leaves the chain in the background, but that task ends with the tokio
+/// A node that is dropped leaves the room in the background, but that task ends with the tokio
 /// runtime. So call [`Self::leave`] before `main` returns, or the last messages are lost.
 #[derive(Debug)]
 pub struct Node {
@@ -94,7 +94,7 @@ impl Node {
         self.sender.clone()
     }
 
-    /// Flushes the sent messages, and leaves the chain. The service forgets this node, and links
+    /// Flushes the sent messages, and leaves the room. The service forgets this node, and links
     /// its neighbours to each other at once. Unread events are discarded.
     ///
     /// # Errors

@@ -20,7 +20,7 @@ use crate::{
 /// The largest integer that JSON carries exactly. No epoch or version reaches it.
 const NUMBER_MAX: u64 = (1 << 53) - 1;
 
-/// Calls about the *room*: a chain together with its state, its bans and whether it is closed.
+/// Calls about the room: its state, its bans and whether it is closed.
 ///
 /// A call that changes the room returns once a quorum of the service's instances has stored the
 /// change. A node sends its changes in order, at up to ten a second; each 2 KiB of state counts as

@@ -55,7 +55,7 @@ impl NodeSender {
     /// Sends a message of up to 16 MiB reliably to every other member.
     ///
     /// The call returns once the message is queued; use [`Self::flush`] to wait for its delivery.
-    /// It waits while the send buffer is full, but never while the node is alone in the chain. This
+    /// It waits while the send buffer is full, but never while the node is alone in the room. This
     /// method is cancel safe.
     ///
     /// # Errors
@@ -377,7 +377,7 @@ impl NodeSender {
     /// Returns the host, which is the member that has been present the longest, and its epoch. A
     /// host that crashes is replaced after 3 seconds, and a host that freezes after 4 to 8.
     ///
-    /// Any protocol 2 client in the chain can become the host, even if it runs another program.
+    /// Any protocol 2 client in the room can become the host, even if it runs another program.
     ///
     /// # Errors
     /// The errors of [`Self::members`].

@@ -25,7 +25,7 @@ pub struct Grants {
     /// Whether the member may remove members and close the room. With `None`, it may do so only
     /// while it is the host.
     pub moderate: Option<bool>,
-    /// Whether the user is limited to a single seat in the chain, so that a newer node of the user
+    /// Whether the user is limited to a single seat in the room, so that a newer node of the user
     /// replaces the older node.
     pub exclusive: bool,
     /// Whether the member may write the room's state without being the host.
@@ -115,8 +115,8 @@ pub enum RoomError {
     /// The state has changed since the version that the writer read.
     #[error("the room's state has changed since that version; read it again")]
     Conflict,
-    /// No other client of the chain has that id.
-    #[error("no other member of this chain has that id")]
+    /// No other client of the room has that id.
+    #[error("no other member of this room has that id")]
     NoSuchMember,
     /// A value is over its limit.
     #[error(

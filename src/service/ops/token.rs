@@ -19,7 +19,7 @@ pub enum IssueError {
     Keys(KeyFileError),
     #[error("the user must be printable text of 1 to {USER_BYTES_MAX} bytes")]
     BadUser,
-    #[error("only a token with --manage can be for all chains")]
+    #[error("only a token with --manage can be for all rooms")]
     AllChains,
     #[error("--valid-for is too long")]
     Validity(#[source] AccessRefusal),

@@ -32,7 +32,7 @@ pub(crate) fn ended(cause: Option<&Trouble>) -> PyErr {
     match cause {
         Some(trouble) if trouble.code == Trouble::CRASHED => crashed(),
         Some(trouble) => PyConnectionError::new_err(describe_end(trouble)),
-        None => PyConnectionError::new_err("this node has left its chain"),
+        None => PyConnectionError::new_err("this node has left its room"),
     }
 }
 

@@ -3,7 +3,7 @@
 import type { EMNetChainError } from "./error.js";
 import type { Bytes } from "./payload.js";
 
-/** A node that the service counts as present in the chain. */
+/** A node that the service counts as present in the room. */
 export interface Member {
   readonly id: string;
   /** The name that it chose. It is neither unique nor verified. */
@@ -31,7 +31,7 @@ export interface Payload {
   readonly json?: unknown;
 }
 
-/** The document that the host keeps for its chain. Its version is 0 before the first write. */
+/** The document that the host keeps for its room. Its version is 0 before the first write. */
 export interface RoomState extends Payload {
   readonly version: number;
 }

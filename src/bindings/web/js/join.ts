@@ -20,7 +20,7 @@ const SEATS_MAX = 256;
 
 export interface JoinOptions extends CallOptions {
   /**
-   * Names the chain in place of the URL, which must then have no path or end in a slash. Use it for
+   * Names the room in place of the URL, which must then have no path or end in a slash. Use it for
    * a name that comes from a user: it must be 1 to 64 ASCII letters, digits, `-`, `.` and `_`, or
    * another node's `room`.
    */
@@ -39,9 +39,9 @@ export interface JoinOptions extends CallOptions {
   name?: string;
   /** Up to 256 bytes that all members see. */
   data?: string;
-  /** The token of the chain's join policy. A public host gets it only with `wss://`, or if the URL has `?insecure`. */
+  /** The token of the room's join policy. A public host gets it only with `wss://`, or if the URL has `?insecure`. */
   token?: string;
-  /** A JWT from the application's back end, which admits one user to one chain. It needs TLS as `token` does. */
+  /** A JWT from the application's back end, which admits one user to one room. It needs TLS as `token` does. */
   accessToken?: string;
   /** Has no effect: every message is verified. */
   strict?: boolean;
@@ -168,7 +168,7 @@ function enter(
 }
 
 /**
- * Joins the chain at a URL such as `wss://chain.example/blue`, or at any of several. It resolves
+ * Joins the room at a URL such as `wss://chain.example/blue`, or at any of several. It resolves
  * once the node has its id, the members and the host. From then on the node reconnects by itself.
  */
 export async function join(

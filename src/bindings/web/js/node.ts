@@ -45,7 +45,7 @@ function checkId(id: unknown): string {
 }
 
 /**
- * A member of a chain, as `join` returns it. Its events wait until the page adds a listener, or
+ * A member of a room, as `join` returns it. Its events wait until the page adds a listener, or
  * loops over them with `for await`. Its properties may be up to 1 MiB ahead of unread events.
  */
 export class Node extends EventTarget {
@@ -241,7 +241,7 @@ export class Node extends EventTarget {
   }
 
   /**
-   * Flushes, and leaves the chain. It rejects if a member has missed a message, and has left. The
+   * Flushes, and leaves the room. It rejects if a member has missed a message, and has left. The
    * tab's next `join` has a new key, even if this node had ended before.
    */
   leave(): Promise<void> {

@@ -13,10 +13,10 @@ pub struct Explanation {
     /// `head` or `tail`, if a client owns it.
     #[schema(value_type = Option<String>, required)]
     pub part: Option<Label>,
-    /// The client that owns it; null if it is in no chain.
+    /// The client that owns it; null if it is in no room.
     #[schema(required)]
     pub client: Option<Client>,
-    /// Its pending RECONNECT requests, if it is in no chain.
+    /// Its pending RECONNECT requests, if it is in no room.
     pub waits: Vec<PendingRequest>,
     /// The state as text for people. The wording may change.
     pub says: Vec<String>,
@@ -40,7 +40,7 @@ pub struct HistoryEvent {
     pub text: String,
 }
 
-/// The size of an instance's in-memory event log, which all chains share.
+/// The size of an instance's in-memory event log, which all rooms share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct EventLogStats {
     /// The number of events in the log.

@@ -1,4 +1,4 @@
-//! Join policies, which control who may join a chain, and the request bodies of `/api/v1/chain/*`.
+//! Join policies, which control who may join a room, and the request bodies of `/api/v1/chain/*`.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct JoinPolicyRequest {
-    /// The name of the chain; empty for the default chain.
+    /// The name of the room; empty for the default room.
     pub name: String,
     /// The token that clients must present: 8 to 128 visible ASCII characters other than `}`. Empty
     /// for no token.
@@ -30,20 +30,20 @@ pub struct JoinPolicyRequest {
     pub strict: Option<bool>,
 }
 
-/// Selects a chain.
+/// Selects a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OneChain {
-    /// Its name; empty for the default chain.
+    /// Its name; empty for the default room.
     pub name: String,
 }
 
-/// Removes a member from its chain, with all other clients of its user.
+/// Removes a member from its room, with all other clients of its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct RemovalRequest {
-    /// The name of the chain; empty for the default chain.
+    /// The name of the room; empty for the default room.
     pub name: String,
     /// The member's id: `n` followed by its serial, such as `n17`.
     pub member: String,
@@ -55,10 +55,10 @@ pub struct RemovalRequest {
     pub ban_seconds: u64,
 }
 
-/// The join policy of a chain.
+/// The join policy of a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct JoinPolicy {
-    /// The name of the chain; empty for the default chain.
+    /// The name of the room; empty for the default room.
     pub name: String,
     /// Whether clients need a token. The token itself is never returned.
     pub token: bool,
@@ -71,7 +71,7 @@ pub struct JoinPolicy {
     pub legacy: bool,
 }
 
-/// The join policy of a chain, with its security requirements.
+/// The join policy of a room, with its security requirements.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct JoinPolicyReport {

@@ -1,10 +1,10 @@
-//! The bodies of `/api/v1/room` and `/api/v1/watch`. They name the default chain `default`, as
+//! The bodies of `/api/v1/room` and `/api/v1/watch`. They name the default room `default`, as
 //! tokens do.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A member of a chain.
+/// A member of a room.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomMember {
     /// Its id, such as `n17`.
@@ -76,7 +76,7 @@ pub struct RoomPage {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StateWrite {
-    /// The chain.
+    /// The room.
     pub chain: String,
     /// The version that was read; 0 if there was no state.
     pub version: u64,
@@ -97,7 +97,7 @@ pub struct StateReport {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct OneRoom {
-    /// The chain.
+    /// The room.
     pub chain: String,
 }
 
@@ -105,7 +105,7 @@ pub struct OneRoom {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BanRequest {
-    /// The chain.
+    /// The room.
     pub chain: String,
     /// The user to ban, who need not be in the room.
     pub user: Option<String>,
@@ -123,7 +123,7 @@ pub struct BanRequest {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UnbanRequest {
-    /// The chain.
+    /// The room.
     pub chain: String,
     /// A user.
     pub user: Option<String>,
@@ -156,7 +156,7 @@ pub enum WatchEvent {
     },
     /// A membership has ended. `why` is `left`, `silent`, `removed` or `restarted`.
     Left { chain: String, id: String, why: String },
-    /// The chain has a new host. `id` and `epoch` are null once no member is left.
+    /// The room has a new host. `id` and `epoch` are null once no member is left.
     Host { chain: String, id: Option<String>, epoch: Option<u64> },
     /// The room's state has a new version, which is 0 if the state was deleted.
     State { chain: String, version: u64 },

@@ -66,7 +66,7 @@ pub struct Status {
     pub newest_rules: u32,
     /// All members, ordered by id.
     pub members: Vec<Member>,
-    /// Totals over all chains.
+    /// Totals over all rooms.
     pub chains: Chains,
     /// Open client connections of this instance, by listener.
     #[schema(value_type = BTreeMap<String, u64>)]
@@ -109,12 +109,12 @@ pub struct Member {
     pub newest_rules: Option<u32>,
 }
 
-/// Totals over all chains of the cluster.
+/// Totals over all rooms of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Chains {
-    /// Chains with at least one client.
+    /// Rooms with at least one client.
     pub count: u64,
-    /// Clients, over all chains.
+    /// Clients, over all rooms.
     pub clients: u64,
     /// Clients that are cut off from the paths of their chains.
     pub cut_off: u64,

@@ -20,7 +20,7 @@ pub struct TransportReport {
     pub encrypted: bool,
 }
 
-/// Consecutive clients of a chain, with the chain's totals and the transports of their links.
+/// Consecutive clients of a chain, with the room's totals and the transports of their links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct ChainReport {
@@ -30,7 +30,7 @@ pub struct ChainReport {
     /// Every link with at least one end in the window, in chain order.
     #[serde(default)]
     pub transports: Vec<TransportReport>,
-    /// The serial of the chain's host, which may lie outside the window. Null if the chain has no
+    /// The serial of the room's host, which may lie outside the window. Null if the room has no
     /// member.
     #[serde(default)]
     pub host: Option<u64>,
@@ -40,7 +40,7 @@ pub struct ChainReport {
     /// The clients in the window that have joined with an access token, in chain order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub users: Vec<UserReport>,
-    /// Present if the chain has a state or recent removals, or is closed.
+    /// Present if the room has a state or recent removals, or is closed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room: Option<RoomReport>,
     /// The serials of the clients in the window that have come over a WebSocket, as pages do.
@@ -50,7 +50,7 @@ pub struct ChainReport {
     /// they have crashed or are asleep.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub absent: Vec<u64>,
-    /// The number of seats, if the chain's name has any.
+    /// The number of seats, if the room's name has any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) seats: Option<u64>,
     /// The number of seats that members have taken. Present together with `seats`.

@@ -6,35 +6,35 @@ use utoipa::ToSchema;
 use super::{JoinPolicyReport, Label};
 use crate::base::ids::InstanceId;
 
-/// A list of chains.
+/// A list of rooms.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct ChainList {
     /// The index of the last applied log entry.
     pub applied: u64,
-    /// The number of chains that have a client. The list may also contain rooms without clients, so
+    /// The number of rooms that have a client. The list may also contain rooms without clients, so
     /// this is raised to at least the length of the list, plus one if `more` is true.
     pub total: u64,
     /// Whether the list was truncated at `limit`.
     pub more: bool,
-    /// The chains.
+    /// The rooms.
     pub chains: Vec<Chain>,
     /// All join policies, regardless of the query.
     #[serde(default)]
     pub terms: Vec<JoinPolicyReport>,
 }
 
-/// A chain's name and totals.
+/// A room's name and totals.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Chain {
-    /// Its name; empty for the default chain.
+    /// Its name; empty for the default room.
     pub name: String,
     /// Its totals.
     #[serde(flatten)]
     pub totals: Totals,
 }
 
-/// The totals of a chain. They include both the nodes and the plain JSON clients of that name.
+/// The totals of a room. They include both the nodes and the plain JSON clients of that name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Totals {
     /// Clients, including those that are cut off.
@@ -49,15 +49,15 @@ pub struct Totals {
     pub broken_links: u64,
 }
 
-/// Consecutive clients of a chain, with the chain's totals. The nodes and the plain JSON clients
+/// Consecutive clients of a chain, with the room's totals. The nodes and the plain JSON clients
 /// each have a path of their own. They are listed as one sequence, the nodes first.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Window {
-    /// The chain's name; empty for the default chain.
+    /// The room's name; empty for the default room.
     pub name: String,
     /// The index of the last applied log entry.
     pub applied: u64,
-    /// The chain's totals.
+    /// The room's totals.
     #[serde(flatten)]
     pub totals: Totals,
     /// The serial of the first client of the sequence.
@@ -107,7 +107,7 @@ pub struct Run {
 pub struct Client {
     /// A unique number assigned on joining. Clients are in this order unless a run was cut off.
     pub serial: u64,
-    /// The name of its chain; empty for the default chain.
+    /// The name of its room; empty for the default room.
     pub chain: String,
     /// The socket that faces the later neighbour. An address in 100::/64 is a placeholder for one
     /// that the service could not verify.

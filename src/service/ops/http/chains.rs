@@ -1,4 +1,4 @@
-//! `GET /api/v1/chains` lists chains, and `GET /api/v1/chain` returns consecutive clients of one.
+//! `GET /api/v1/chains` lists rooms, and `GET /api/v1/chain` returns consecutive clients of one.
 //! Both read the local replica.
 
 use axum::{
@@ -28,7 +28,7 @@ use crate::{
 /// An HTTP status and an error message.
 pub(super) type ApiError = (StatusCode, String);
 
-/// The default `limit` for chains and for clients.
+/// The default `limit` for rooms and for clients.
 const CHAINS: usize = 100;
 const CLIENTS: usize = 50;
 
@@ -38,9 +38,9 @@ const _: () = assert!(CHAINS == 100 && CLIENTS == 50 && VIEW_ITEMS_MAX == 1000);
 pub(super) fn routes() -> Vec<ApiRoute> {
     vec![
         ApiRoute::get("/api/v1/chains", "listChains", chains)
-            .summary("List chains")
+            .summary("List rooms")
             .query::<ListQuery>()
-            .json::<ChainList>("The first chains in the requested order, and all join policies."),
+            .json::<ChainList>("The first rooms in the requested order, and all join policies."),
         ApiRoute::get("/api/v1/chain", "getChain", chain)
             .summary("Get consecutive clients of a chain")
             .description(
@@ -49,22 +49,22 @@ pub(super) fn routes() -> Vec<ApiRoute> {
                  run shows that run.",
             )
             .query::<WindowQuery>()
-            .json::<ChainReport>("The chain's totals, a window of its clients, and their links.")
-            .error(404, "The chain does not exist, or none of its clients owns the socket `at`."),
+            .json::<ChainReport>("The room's totals, a window of its clients, and their links.")
+            .error(404, "The room does not exist, or none of its clients owns the socket `at`."),
     ]
 }
 
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
-    /// `size` (default): largest first. `broken`: only chains with broken links, most broken first.
+    /// `size` (default): largest first. `broken`: only rooms with broken links, most broken first.
     /// `name`: by name.
     #[serde(default)]
     #[param(inline)]
     order: ListOrder,
-    /// Only chains whose names start with this. Requires `order=name`.
+    /// Only rooms whose names start with this. Requires `order=name`.
     prefix: Option<String>,
-    /// The maximum number of chains.
+    /// The maximum number of rooms.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
 }
@@ -193,7 +193,7 @@ impl ListQuery {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct WindowQuery {
-    /// The chain's name; omit it for the default chain.
+    /// The room's name; omit it for the default room.
     #[serde(default)]
     name: String,
     /// Centre the window on the client that owns this socket (`IP:PORT`).
@@ -251,7 +251,7 @@ impl WindowQuery {
             let start = starts.into_iter().flatten().next().unwrap_or(WindowEntry::Start);
             let shown = match look.registry.window(&name, start, limit) {
                 Some(shown) => shown,
-                // The default chain and chains with a join policy or a room exist even when empty.
+                // The default room and rooms with a join policy or a room exist even when empty.
                 None if name.0.is_empty()
                     || look.registry.room(&name).is_some()
                     || look.registry.terms_of(&name).is_some_and(|it| it.chain == name) =>
@@ -316,7 +316,7 @@ impl ChainReport {
     }
 }
 
-/// Returns the client of this chain that owns the socket.
+/// Returns the client of this room that owns the socket.
 fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<Serial, ApiError> {
     let owner = look.registry.find(socket.endpoint()).map(|(serial, _)| serial);
     let member = owner
@@ -330,7 +330,7 @@ fn find(look: RegistryAndLog<'_>, name: &ChainName, socket: &Socket) -> Result<S
     })
 }
 
-/// Returns a chain's name, quoted for a message.
+/// Returns a room's name, quoted for a message.
 pub(super) fn quoted(name: &ChainName) -> String {
     format!("{:?}", name.shown())
 }

@@ -130,7 +130,7 @@ impl PendingRequest {
 pub(super) fn describe_cause(cause: Cause) -> &'static str {
     match cause {
         Cause::Forgotten => {
-            "its retention expired, it was removed or replaced, or an operator dropped its chain"
+            "its retention expired, it was removed or replaced, or an operator dropped its room"
         }
         Cause::Left => "it announced that it was leaving",
         Cause::Lost => "its neighbours reported it lost",

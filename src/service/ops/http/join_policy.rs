@@ -1,7 +1,7 @@
 //! `POST /api/v1/chain/*`: creates, changes and deletes join policies, and removes one or all
-//! clients of a chain. Access rules and error statuses are those of [`super::admin`].
+//! clients of a room. Access rules and error statuses are those of [`super::admin`].
 //!
-//! A handler checks only the form of its request. Everything that depends on the chain's state is
+//! A handler checks only the form of its request. Everything that depends on the room's state is
 //! decided by the registry when it applies the operation, and the response reports that verdict.
 
 use axum::{extract::State, http::StatusCode, response::Response};
@@ -32,33 +32,33 @@ use crate::{
 pub(super) fn routes() -> Vec<ApiRoute> {
     let routes = [
         ApiRoute::action("/api/v1/chain/create", "createJoinPolicy", create)
-            .summary("Create a chain's join policy")
+            .summary("Create a room's join policy")
             .description(
-                "The chain must have no join policy when the change takes effect. A token removes \
-                 the chain's clients, except those that have a user.",
+                "The room must have no join policy when the change takes effect. A token removes \
+                 the room's clients, except those that have a user.",
             ),
         ApiRoute::action("/api/v1/chain/change", "changeJoinPolicy", change)
-            .summary("Change a chain's join policy")
+            .summary("Change a room's join policy")
             .description(
                 "Omitted fields keep the values that they have when the change takes effect. A new \
-                 token removes the chain's clients, except those that have a user. The response \
+                 token removes the room's clients, except those that have a user. The response \
                  describes the resulting policy.",
             ),
         ApiRoute::action("/api/v1/chain/delete", "deleteJoinPolicy", delete)
-            .summary("Delete a chain's join policy")
+            .summary("Delete a room's join policy")
             .description(
-                "Its clients stay in the chain. Anyone can then join, unless the instances run \
+                "Its clients stay in the room. Anyone can then join, unless the instances run \
                  with `--chains listed`. So if the policy has a token, the response is 409 while \
-                 the chain has a client or a state.",
+                 the room has a client or a state.",
             ),
         ApiRoute::action("/api/v1/chain/drop", "dropChain", drop_clients)
-            .summary("Remove all clients from a chain")
+            .summary("Remove all clients from a room")
             .description("Its join policy stays, and its state is deleted."),
         ApiRoute::action("/api/v1/chain/remove", "removeChainMember", remove_member)
-            .summary("Remove a member from a chain")
+            .summary("Remove a member from a room")
             .description(
-                "Every node of the chain is notified. If the member was already removed, or the \
-                 chain has no space for the ban, the response is 409 and nothing changes.",
+                "Every node of the room is notified. If the member was already removed, or the \
+                 room has no space for the ban, the response is 409 and nothing changes.",
             ),
     ];
     routes.map(with_change_errors).into()
@@ -101,7 +101,7 @@ async fn remove_member(
     operate(&sources, &body.name, |chain| body.order(chain).map(OperatorAction::RemoveMember)).await
 }
 
-/// Has the registry decide the action that `parse` returns for the chain `name`, and responds with
+/// Has the registry decide the action that `parse` returns for the room `name`, and responds with
 /// the verdict.
 async fn operate(
     sources: &HttpSources,
@@ -238,7 +238,7 @@ impl JoinPolicyError {
     }
 }
 
-/// Returns how a command names a room of this chain. A pool has many.
+/// Returns how a command names a room of this name. A pool has many.
 fn room_argument(chain: &ChainName) -> &str {
     if chain.is_pool() { "ROOM" } else { chain.shown() }
 }

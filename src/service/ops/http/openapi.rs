@@ -35,9 +35,9 @@ const COOKIE_SCHEME: &str = "adminCookie";
 
 const OVERVIEW: &str = "The HTTP API on `--http-addr`, for operators and the command line. Reads, \
     except those of a room, are served from the replica of the instance that receives them; \
-    changes of the cluster and of chains are forwarded to the leader. Keys are added, but never \
+    changes of the cluster and of rooms are forwarded to the leader. Keys are added, but never \
     renamed or removed, and a string from a fixed set may gain values. Durations in the views of \
-    chains are in log time, which stands still while there is no leader. Every GET route also \
+    rooms are in log time, which stands still while there is no leader. Every GET route also \
     answers HEAD. An unknown path is 404 and an unsupported method is 405, both with an `Error` \
     body. deploy/http.md has the access rules and limits in full.";
 
@@ -146,7 +146,7 @@ fn with_access(mut route: ApiRoute) -> ApiRoute {
         ),
         (AccessClass::Change, _) if is_for_back_ends(route.path) => (
             &[MANAGE_SCHEME, BEARER_SCHEME],
-            "Needs a token that manages the chain, or the admin token, in the `Authorization` \
+            "Needs a token that manages the room, or the admin token, in the `Authorization` \
              header.",
         ),
         (AccessClass::Change, _) => {

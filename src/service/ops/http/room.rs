@@ -38,7 +38,7 @@ use crate::{
 };
 
 pub(super) fn routes() -> Vec<ApiRoute> {
-    const NO_MEMBER: &str = "The chain neither has nor remembers a member with that id.";
+    const NO_MEMBER: &str = "The room neither has nor remembers a member with that id.";
     let reads = [
         ApiRoute::get("/api/v1/room", "getRoom", read_room)
             .summary("Get a room's members, host and bans")
@@ -94,7 +94,7 @@ pub(super) fn with_room_errors(route: ApiRoute) -> ApiRoute {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct PageQuery {
-    /// The chain.
+    /// The room.
     chain: String,
     /// The value of `next` in the previous page.
     from: Option<u64>,
@@ -106,7 +106,7 @@ struct PageQuery {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct StateQuery {
-    /// The chain.
+    /// The room.
     chain: String,
 }
 
@@ -292,16 +292,16 @@ impl RoomMember {
 }
 
 impl RoomManager {
-    /// Returns the chain of that name, if this one may manage it.
+    /// Returns the room of that name, if this one may manage it.
     pub(super) fn chain(&self, name: &str) -> Result<ChainName, ApiError> {
-        // So that an unset variable cannot select the default chain.
+        // So that an unset variable cannot select the default room.
         let chain = ChainName::parse(name).filter(|_| !name.is_empty()).ok_or_else(|| {
             bad_request(
                 "`chain` must have 1 to 64 ASCII letters, digits, dots, dashes and underscores, or \
                  have seats as in duel~4 or duel~4~17",
             )
         })?;
-        let foreign = || (StatusCode::FORBIDDEN, "the token manages another chain".to_owned());
+        let foreign = || (StatusCode::FORBIDDEN, "the token manages another room".to_owned());
         self.scope().contains(&chain).then_some(chain).ok_or_else(foreign)
     }
 

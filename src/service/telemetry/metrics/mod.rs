@@ -90,16 +90,16 @@ metrics! {
     start_time: Gauge = "emnetchain_start_time_seconds";
     /// 1 while this instance can serve clients, as reported by /readyz.
     ready: IntGauge = "emnetchain_ready";
-    /// Clients in the registry, summed over all chains.
+    /// Clients in the registry, summed over all rooms.
     clients: IntGauge = "emnetchain_clients";
-    /// Chains with at least one client.
+    /// Rooms with at least one client.
     chains: IntGauge = "emnetchain_chains";
     /// Sockets waiting for a partner (pending requests).
     asks: IntGauge = "emnetchain_asks";
-    /// Links between neighbours, summed over all chains. Links between clients that are cut off are
+    /// Links between neighbours, summed over all rooms. Links between clients that are cut off are
     /// not counted.
     links_now: IntGauge = "emnetchain_links";
-    /// Pairs of neighbours that should be linked but are not, summed over all chains. Clients that
+    /// Pairs of neighbours that should be linked but are not, summed over all rooms. Clients that
     /// are cut off are not counted.
     broken_links: IntGauge = "emnetchain_broken_links";
     /// Links of connected nodes, by the network path that the nodes report: direct,
@@ -110,7 +110,7 @@ metrics! {
     /// there is no such node. It is measured from the first scrape that saw the failure to the
     /// latest, and does not reset when the service assigns the node a new link.
     longest_without_path: Gauge = "emnetchain_longest_without_path_seconds";
-    /// The longest time for which any chain has had a broken link at every scrape; 0 if no chain is
+    /// The longest time for which any room has had a broken link at every scrape; 0 if no room is
     /// broken.
     longest_broken: Gauge = "emnetchain_longest_broken_seconds";
     /// Clients that are cut off: they are still registered, but their chain bypasses them.
@@ -128,7 +128,7 @@ metrics! {
     /// because it had a backlog of handshakes, or many clients abandoned theirs. It asks up to
     /// twice a second.
     recovery_extensions: IntCounter = "emnetchain_recovery_extensions_total";
-    /// Chains for which room data is stored: they have a state, have recently removed a member, or
+    /// Rooms with stored data: they have a state, have recently removed a member, or
     /// are closed.
     rooms: IntGauge = "emnetchain_rooms";
     /// The total size of all room data, as counted against its limit of 256 MiB.
@@ -147,13 +147,13 @@ metrics! {
     repairs_max: IntGauge = "emnetchain_repairs_max";
     /// The `peers_max` (the limit on EMNet entries) that is in effect in the cluster.
     peers_max: IntGauge = "emnetchain_peers_max";
-    /// Clients of a chain, including clients that are cut off. The largest chains are labelled by
-    /// name, the unnamed chain is `default`, and `_other` is the sum of the remaining chains.
-    /// Unless `metrics_chain_names` is on, all chains are in `_other`.
+    /// Clients of a room, including clients that are cut off. The largest rooms are labelled by
+    /// name, the unnamed room is `default`, and `_other` is the sum of the remaining rooms.
+    /// Unless `metrics_chain_names` is on, all rooms are in `_other`.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
-    /// Clients of a chain that are cut off: they are still registered, but the chain bypasses them.
+    /// Clients of a room that are cut off: they are still registered, but the chain bypasses them.
     chain_cut_off: IntGaugeVec = "emnetchain_chain_cut_off" ["chain"];
-    /// Sockets of a chain that are waiting for a partner.
+    /// Sockets of a room that are waiting for a partner.
     chain_waiting: IntGaugeVec = "emnetchain_chain_waiting" ["chain"];
     /// Links between neighbours in a chain, without those between clients that are cut off.
     chain_links: IntGaugeVec = "emnetchain_chain_links" ["chain"];
@@ -174,7 +174,7 @@ metrics! {
     /// Legacy requests that were ignored or cancelled because their client had sent a newer
     /// request.
     superseded: IntCounter = "emnetchain_requests_superseded_total";
-    /// Clients removed from their chains: they left, expired, or were replaced or dropped.
+    /// Clients removed from their rooms: they left, expired, or were replaced or dropped.
     taken_out: IntCounter = "emnetchain_clients_taken_out_total";
     /// Clients that were cut off, because a neighbour reported them lost or they were unresponsive.
     clients_cut_off: IntCounter = "emnetchain_clients_cut_off_total";
@@ -234,7 +234,7 @@ metrics! {
     v2_joins: IntCounter = "emnetchain_v2_joins_total";
     /// Protocol 2 clients that resumed their position in a chain.
     v2_resumes: IntCounter = "emnetchain_v2_resumes_total";
-    /// LEAVE messages received: a node left its chain.
+    /// LEAVE messages received: a node left its room.
     v2_leaves: IntCounter = "emnetchain_v2_leaves_total";
     /// LOST messages received: a node cannot reach its neighbour.
     v2_lost: IntCounter = "emnetchain_v2_lost_total";
@@ -261,7 +261,7 @@ metrics! {
     /// cluster is not upgraded yet), unavailable (a temporary failure) and lagged (a subscriber
     /// fell behind).
     member_pages: IntCounterVec = "emnetchain_member_pages_total" ["outcome"];
-    /// Sessions that watch the member list of their chain.
+    /// Sessions that watch the member list of their room.
     member_subscriptions: IntGauge = "emnetchain_member_subscriptions";
     /// PRESENCE requests, in which a node asks which members are present, by outcome: answered, or
     /// unavailable (there is no leader, the client has not joined yet, or the cluster is not
@@ -274,7 +274,7 @@ metrics! {
     /// CONNECTs that present or need an access token, by outcome: valid, or resumed (a known client
     /// was readmitted without a valid token). Refusals are missing, no_keys (the instance has no
     /// `access_keys_file`), malformed, signature (no known key signed it), claims (an invalid
-    /// claim), chain (it is for another chain), expired and early (not valid yet).
+    /// claim), chain (it is for another room), expired and early (not valid yet).
     access_tokens: IntCounterVec = "emnetchain_access_tokens_total" ["outcome"];
     /// A checksum of the keys and settings for access tokens. It should be equal on all instances.
     access_checksum: IntGauge = "emnetchain_access_checksum";
@@ -315,11 +315,11 @@ metrics! {
     /// session).
     member_requests: IntCounterVec = "emnetchain_member_requests_total" ["outcome"];
     /// Member ids whose key certificates were requested with KEYS, by outcome: certified, keyless
-    /// (the member has no key), gone (not in the requester's chain) or unassigned (no client has
+    /// (the member has no key), gone (not in the requester's room) or unassigned (no client has
     /// had this id). There is no response for rate (a limit on signing certificates) and
     /// unavailable (there is no leader, or the requester has not joined yet).
     key_lookups: IntCounterVec = "emnetchain_key_lookups_total" ["outcome"];
-    /// PEERS requests, which ask for a random sample of a chain's members, by outcome: answered,
+    /// PEERS requests, which ask for a random sample of a room's members, by outcome: answered,
     /// off (`--member-list off`, so the response names no member), rate (dropped by the rate limit)
     /// or unavailable (the requester has not joined yet).
     peer_samples: IntCounterVec = "emnetchain_peer_samples_total" ["outcome"];

@@ -11,7 +11,7 @@ class DeliveryError(ConnectionError):
     """A `Node` cannot confirm that `count` messages were delivered. `reason` is one of:
 
     - "lost": a recipient has missed them.
-    - "not_received": their recipient has left, or never was in the chain.
+    - "not_received": their recipient has left, or never was in the room.
     - "alone": there was no other node.
     - "unconfirmed": the outcome is unknown, and they may still arrive. Their recipient is absent,
       or the chain has stayed broken.
@@ -51,7 +51,7 @@ class RoomError(Exception):
     - "not_host": this node is not the host, or not in that epoch.
     - "forbidden": an access token's grant or a decision of the back end forbids the call.
     - "conflict": the state has changed since this node read it. Read it again.
-    - "no_such_member": no other node in the chain has that id.
+    - "no_such_member": no other node in the room has that id.
     - "too_large": an argument exceeds its limit.
     - "full": the service has reached its limit on the stored data of rooms.
     - "busy": changes are arriving faster than the service's rate limit allows.

@@ -105,7 +105,7 @@ class Unreached:
 
     to: str
     messages: int
-    #: True if that member has left or never was in the chain. If false, the member is absent, and
+    #: True if that member has left or never was in the room. If false, the member is absent, and
     #: still gets the messages if it returns within 30 seconds.
     is_final: bool
 
@@ -141,7 +141,7 @@ class Grants:
 
     #: Whether it may remove members and close the room. With None, it may while it is the host.
     moderate: bool | None = None
-    #: Whether its user may have only one node in the chain, so that a newer node replaces it.
+    #: Whether its user may have only one node in the room, so that a newer node replaces it.
     exclusive: bool = False
     #: Whether it may write the room's state without being the host.
     write: bool = False
@@ -149,7 +149,7 @@ class Grants:
 
 @dataclass(frozen=True)
 class Member:
-    """A node that the service counts as present in the chain."""
+    """A node that the service counts as present in the room."""
 
     id: str
     #: The name that the member chose. It is neither unique nor verified.
@@ -233,7 +233,7 @@ class Updated:
 
 @dataclass(frozen=True)
 class State:
-    """The document that the host keeps for its chain. With `watch_room` it is also an event.
+    """The document that the host keeps for its room. With `watch_room` it is also an event.
 
     Changes in quick succession are merged into one event. Before a `Host` event, the node gets a
     `State` with everything that earlier hosts have written.

@@ -60,7 +60,7 @@ class _NodeBase:
 
         - `url` is `emnet://HOST[:PORT][/ROOM]`. Use `emnets://` to reach the service over TLS. If
           the instances have no common DNS name, pass a list of their URLs.
-        - `room` names the chain, as an alternative to naming it in the URL. It takes 1 to 64 ASCII
+        - `room` is the room's name, as an alternative to naming it in the URL. It takes 1 to 64 ASCII
           letters, digits, `-`, `.` and `_`, or another node's `room`. Any other text raises
           `ValueError`, so use it for a name that comes from a user.
         - `seats` limits the room to 1 to 256 members. The seats become part of its name, so nodes
@@ -68,8 +68,8 @@ class _NodeBase:
         - `quick_match` joins the oldest open room of this name that has a free seat, or else a new
           room. It needs `seats`.
         - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
-        - `token` is the shared token of a private chain, of up to 128 bytes.
-        - `access_token` is a JWT from your back end, which admits one user to one chain. Either
+        - `token` is the shared token of a private room, of up to 128 bytes.
+        - `access_token` is a JWT from your back end, which admits one user to one room. Either
           token goes to a public address only with `emnets://`, or if the URL has `?insecure`.
         - `ca` is a PEM file of certificate authorities to trust for `emnets://`, instead of the
           system's.
@@ -223,7 +223,7 @@ class _NodeBase:
 
 
 class Node(_NodeBase):
-    """A member of a chain: an async context manager, and an async iterator of events.
+    """A member of a room: an async context manager, and an async iterator of events.
 
     A member receives the reliable messages that are sent after its node was created, until it
     leaves, is removed, or has been out of reach for 30 seconds. It gets each message once, in the
@@ -361,7 +361,7 @@ class Node(_NodeBase):
         await complete(self._joined().set_access_token(token))
 
     async def set_data(self, data: str) -> None:
-        """Replace this node's `Member.data` (up to 256 bytes), without rejoining the chain."""
+        """Replace this node's `Member.data` (up to 256 bytes), without rejoining the room."""
         await complete(self._joined().set_data(data))
 
     async def state(self) -> State:
@@ -393,7 +393,7 @@ class Node(_NodeBase):
         await complete(self._joined().set_closed(bool(is_closed)))
 
     async def leave(self) -> None:
-        """Flush, and leave the chain. Unread events are discarded.
+        """Flush, and leave the room. Unread events are discarded.
 
         If the flush fails, the node still leaves, and then `DeliveryError` is raised.
         """

@@ -14,7 +14,7 @@ use crate::{
 const PLACEHOLDER: &str = "An address in 100::/64 is a placeholder: the announced one could not \
     be verified or is in use. Only neighbours that encrypt their links can reach such a socket.";
 
-/// Describes a client that is in a chain.
+/// Describes a client that is in a room.
 pub(super) fn of_client(
     look: RegistryAndLog<'_>,
     serial: Serial,
@@ -77,10 +77,10 @@ fn of_account(Account { session, profile, probe, .. }: &Account) -> String {
     }
 }
 
-/// Describes a socket that is in no chain but has a pending RECONNECT.
+/// Describes a socket that is in no room but has a pending RECONNECT.
 pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> String {
     format!(
-        "{} is in no chain. It {}{}, and will be paired with the next other socket that sends the \
+        "{} is in no room. It {}{}, and will be paired with the next other socket that sends the \
          same id.",
         caller.socket,
         waits(now, &caller.ask, reader),
@@ -91,7 +91,7 @@ pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> Stri
 /// Describes a socket that the registry does not contain.
 pub(super) fn of_unknown(socket: &Socket) -> String {
     format!(
-        "{socket} is in no chain and has no pending repair: it was never registered, or its client \
+        "{socket} is in no room and has no pending repair: it was never registered, or its client \
          has left or expired."
     )
 }
@@ -158,7 +158,7 @@ fn of_side(
             }
             (Part::Head, None) => format!(
                 "{whose} has no partner and no pending request. It is the newest client of its \
-                 chain, so after its next request it is linked with the next client to join."
+                 room, so after its next request it is linked with the next client to join."
             ),
             (_, Some(facing)) => format!(
                 "{whose} has no partner and no pending request; {facing} is on the other side of \
@@ -256,10 +256,10 @@ fn why_it_waits(
                 "It is the last of its run, and waits for the run to rejoin the path."
             }
             Part::Head => {
-                "It is the newest of its chain: the next client to join will be its partner."
+                "It is the newest of its room: the next client to join will be its partner."
             }
             Part::Tail => {
-                "It is the first of its chain: only a request with the same repair id can pair it."
+                "It is the first of its room: only a request with the same repair id can pair it."
             }
         }
         .to_owned();
@@ -346,7 +346,7 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
             format!("{its} lost its partner {other}: one of the two was reported or removed")
         }
         EventKind::CountsAsFirst => {
-            "it counts as the first of its chain: no earlier client requests a partner".to_owned()
+            "it counts as the first of its room: no earlier client requests a partner".to_owned()
         }
         EventKind::CutOff { clients, cause } => format!(
             "a run of {clients} that starts or ends with it was cut off: {}",
@@ -356,7 +356,7 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
             format!("a run of {clients} that starts or ends with it rejoined after the tip")
         }
         EventKind::Refused(why) => format!("its request was rejected: {}", of_refusal(*why)),
-        EventKind::TakenOut(cause) => format!("it left its chain: {}", describe_cause(*cause)),
+        EventKind::TakenOut(cause) => format!("it left its room: {}", describe_cause(*cause)),
     }
 }
 
@@ -385,10 +385,10 @@ fn of_refusal(why: Refusal) -> &'static str {
     match why {
         Refusal::AddressTaken(_) => "another client uses one of its sockets",
         Refusal::BadToken => {
-            "its token is missing or invalid for this chain, the chain has no token to check it \
-             against, or the chain requires encryption or is strict"
+            "its token is missing or invalid for this room, the room has no token to check it \
+             against, or the room requires encryption or is strict"
         }
-        Refusal::ChainFull => "its chain has reached its limit of connected clients",
+        Refusal::ChainFull => "its room has reached its limit of connected clients",
         Refusal::NotOwner => "one of its sockets belongs to another source address, or to a node",
         Refusal::TakenOver { .. } => "the client has since opened a newer connection",
     }

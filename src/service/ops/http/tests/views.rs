@@ -236,7 +236,7 @@ async fn a_socket_is_explained() {
     .await;
     explained(
         "10.0.0.21:1",
-        &["room \"blush\"", "it is the oldest client", "It is the newest of its chain"],
+        &["room \"blush\"", "it is the oldest client", "It is the newest of its room"],
         &[joined],
     )
     .await;
@@ -244,5 +244,5 @@ async fn a_socket_is_explained() {
     let asked = ["a new partner was requested for it by RECONNECT with id \"x\""];
     let stranger = explained("10.0.0.77:1", &waits, &asked).await;
     assert_eq!(stranger["waits"][0]["id"], "x");
-    explained("10.0.0.99:1", &["10.0.0.99:1 is in no chain and has no pending"], &[]).await;
+    explained("10.0.0.99:1", &["10.0.0.99:1 is in no room and has no pending"], &[]).await;
 }
