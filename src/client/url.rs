@@ -7,7 +7,7 @@ use std::{
 };
 
 use crate::base::{
-    host_port::{self, HostPortError},
+    host_port::{self, HostPortError, UrlParts},
     ids::ChainName,
     limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX},
     plaintext::{INSECURE, PlaintextSecret},
@@ -203,28 +203,27 @@ impl ServiceUrl {
     }
 
     fn parse(url: &str) -> Result<Self, UrlErrorKind> {
-        let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
-        // Empty user info and an empty fragment carry no information.
-        let rest = rest.strip_prefix('@').unwrap_or(rest);
-        let rest = rest.strip_suffix('#').unwrap_or(rest);
-        if rest.contains('@') {
+        // An empty fragment and empty user info carry no information.
+        let url = url.strip_suffix('#').unwrap_or(url);
+        let parts = UrlParts::split(url, "emnet");
+        let address = parts.address.strip_prefix('@').unwrap_or(parts.address);
+        let name = parts.path;
+        if [address, name, parts.query].concat().contains('@') {
             return Err(UrlErrorKind::UserInfo);
         }
-        if rest.contains('#') {
+        if url.contains('#') {
             return Err(UrlErrorKind::Fragment);
         }
         if url.contains(',') {
             return Err(UrlErrorKind::List);
         }
-        let (scheme, web_port) = match scheme.to_ascii_lowercase().as_str() {
+        let (scheme, web_port) = match parts.scheme.as_str() {
             "emnet" | "emnet+seed" => (Scheme::Plain, None),
             "emnets" => (Scheme::Secure, None),
-            "ws" => (Scheme::Plain, Some(80)),
-            "wss" => (Scheme::Secure, Some(443)),
+            "ws" => (Scheme::Plain, Some(parts.web_port())),
+            "wss" => (Scheme::Secure, Some(parts.web_port())),
             _ => return Err(UrlErrorKind::Scheme),
         };
-        let (address, options) = rest.split_once('?').unwrap_or((rest, ""));
-        let (address, name) = address.split_once('/').unwrap_or((address, ""));
         if web_port.is_some() && name.contains('/') {
             return Err(UrlErrorKind::ProxyPath);
         }
@@ -235,7 +234,7 @@ impl ServiceUrl {
         if chain.port == 0 {
             return Err(UrlErrorKind::PortZero);
         }
-        let mut udp = None;
+        let (options, mut udp) = (parts.query.strip_prefix('?').unwrap_or_default(), None);
         let is_insecure = options.split('&').any(|option| option == INSECURE);
         for option in options.split('&').filter(|option| !["", INSECURE].contains(option)) {
             let value = match option.split_once('=') {
@@ -306,8 +305,7 @@ impl HostPort {
 
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { host, port } = self;
-        if host.contains(':') { write!(f, "[{host}]:{port}") } else { write!(f, "{host}:{port}") }
+        f.write_str(&host_port::join(&self.host, self.port))
     }
 }
 

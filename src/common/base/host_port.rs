@@ -1,4 +1,31 @@
-//! Parses `host:port`, as written in URLs, flags, the configuration and cluster member lists.
+//! Parses `host:port` and the URLs around it, for nodes, flags, the configuration and member lists.
+//! The crate url would add 28 crates to the client, and push a page's download beyond its limit.
+
+/// The parts of `[scheme://]address[/path][?query]`, which the caller validates.
+#[derive(Debug)]
+pub struct UrlParts<'a> {
+    /// In lower case.
+    pub scheme: String,
+    pub address: &'a str,
+    /// Without its leading slash.
+    pub path: &'a str,
+    /// With its question mark, or empty.
+    pub query: &'a str,
+}
+
+impl<'a> UrlParts<'a> {
+    pub fn split(url: &'a str, default_scheme: &str) -> Self {
+        let (scheme, rest) = url.split_once("://").unwrap_or((default_scheme, url));
+        let (rest, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+        let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+        Self { scheme: scheme.to_ascii_lowercase(), address, path, query }
+    }
+
+    /// Returns the port that a browser assumes for the scheme.
+    pub fn web_port(&self) -> u16 {
+        if matches!(&*self.scheme, "https" | "wss") { 443 } else { 80 }
+    }
+}
 
 /// Why a text is not a valid `host:port`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +63,11 @@ pub fn parse<'a>(
 pub fn split(text: &str) -> Option<(&str, u16)> {
     let (host, port) = split_optional(text).ok()?;
     Some((host, port?)).filter(|(host, port)| !host.is_empty() && *port != 0)
+}
+
+/// The inverse of [`parse`].
+pub fn join(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Splits at the last colon outside brackets. An empty port counts as omitted.

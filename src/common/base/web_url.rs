@@ -2,7 +2,7 @@
 
 use std::{fmt, str::FromStr};
 
-use super::host_port;
+use super::host_port::{self, UrlParts};
 
 /// The path under which the manual's recipes have a proxy pass pages on to an instance.
 const PROXY_PATH: &str = "/emnet/";
@@ -38,19 +38,15 @@ impl FromStr for WebSocketUrl {
     type Err = WebSocketUrlError;
 
     fn from_str(text: &str) -> Result<Self, WebSocketUrlError> {
-        let (scheme, rest) = text.trim().split_once("://").ok_or(WebSocketUrlError)?;
-        let (is_secure, default_port) = match scheme.to_ascii_lowercase().as_str() {
-            "ws" => (false, 80),
-            "wss" => (true, 443),
-            _ => return Err(WebSocketUrlError),
-        };
-        let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
+        let url = UrlParts::split(text.trim(), "");
         let (host, port) =
-            host_port::parse(address, "", default_port).map_err(|_| WebSocketUrlError)?;
-        if port == 0 || !path.bytes().all(|it| it.is_ascii_graphic() && !b"?#".contains(&it)) {
+            host_port::parse(url.address, "", url.web_port()).map_err(|_| WebSocketUrlError)?;
+        let is_path = url.path.bytes().all(|it| it.is_ascii_graphic() && it != b'#');
+        let is_secure = url.scheme == "wss";
+        if !(is_secure || url.scheme == "ws") || port == 0 || !is_path || !url.query.is_empty() {
             return Err(WebSocketUrlError);
         }
-        Ok(Self { is_secure, host: host.to_lowercase(), port, path: format!("/{path}") })
+        Ok(Self { is_secure, host: host.to_lowercase(), port, path: format!("/{}", url.path) })
     }
 }
 
@@ -72,8 +68,7 @@ impl WebSocketUrl {
 
     /// Returns `host:port`.
     pub fn authority(&self) -> String {
-        let Self { host, port, .. } = self;
-        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+        host_port::join(&self.host, self.port)
     }
 }
 
