@@ -4,7 +4,7 @@
 use std::{fmt::Write as _, net::SocketAddr, path::Path};
 
 use emnetchain_common::{
-    base::ids::InstanceId,
+    base::{host_port, ids::InstanceId},
     platform::console::{complain, try_say},
 };
 use emnetchain_service::{
@@ -182,7 +182,7 @@ fn join_flags(status: &Status, id: InstanceId, address: &str) -> String {
 
 /// Returns the listen address for an advertised one. A host name cannot be bound.
 fn listen_address(address: &str) -> String {
-    let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+    let port = host_port::split(address).map_or(0, |(_, port)| port);
     address.parse::<SocketAddr>().map_or(format!("[::]:{port}"), |address| address.to_string())
 }
 
@@ -197,10 +197,7 @@ fn certs(dir: &Path, sources: &Sources) -> Result<String, Failure> {
         ));
     }
     let cluster = given.unwrap_or_else(|| ClusterId::derived_from(&members.to_string()));
-    let host = |address: &str| {
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        host.trim_matches(['[', ']']).to_owned()
-    };
+    let host = |address| host_port::parse(address, "", 0).map_or(address, |it| it.0).to_owned();
     let nodes: Vec<_> =
         members.0.iter().map(|(id, member)| (*id, vec![host(&member.raft_addr)])).collect();
     let written = make_certs(dir, cluster, &nodes).map_err(Failure::usage)?;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use emnetchain_client::{CheckStatus, Diagnosis, diagnose, diagnose_web};
 use emnetchain_common::{
     base::{
+        host_port::UrlParts,
         plaintext::split_insecure,
         sanitise::{escaped, plain},
         web_url::WebSocketUrl,
@@ -47,8 +48,8 @@ pub(super) fn run(args: &DoctorArgs) -> Result<Exit, Failure> {
 
 /// Returns the URL to dial if it is a web page's, and checks that the options fit its kind.
 fn web_url(url: &str, args: &DoctorArgs) -> Result<Option<WebSocketUrl>, Failure> {
-    let scheme = url.trim().split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
-    match (matches!(scheme.as_deref(), Some("ws" | "wss")), args.join, &args.origin) {
+    let scheme = UrlParts::split(url.trim(), "").scheme;
+    match (matches!(&*scheme, "ws" | "wss"), args.join, &args.origin) {
         (true, false, _) => {
             let mut url: WebSocketUrl = split_insecure(url).0.parse().map_err(Failure::usage)?;
             url.take_chain_name().map_err(Failure::usage)?;

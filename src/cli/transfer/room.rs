@@ -7,6 +7,7 @@ use emnetchain_client::{
     with_secret_room,
 };
 use emnetchain_common::base::{
+    host_port::UrlParts,
     limits::{CHAIN_NAME_BYTES_MAX, SEATED_NAME_BYTES_MAX},
     sanitise::plain,
 };
@@ -99,9 +100,7 @@ fn with_secret_part(name: &str, random: u128) -> String {
 /// Replaces the room in a valid URL, and keeps the rest as the user has written it.
 fn with_room(url: &str, name: &str) -> String {
     let url = url.trim().trim_end_matches('#');
-    let (scheme, rest) = url.split_once("://").unwrap_or(("emnet", url));
-    let (rest, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
-    let address = rest.split('/').next().unwrap_or(rest);
+    let UrlParts { scheme, address, query, .. } = UrlParts::split(url, "emnet");
     format!("{scheme}://{address}/{name}{query}")
 }
 

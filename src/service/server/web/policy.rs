@@ -6,7 +6,7 @@ use tungstenite::http::{HeaderMap, header::ORIGIN};
 
 use crate::{
     base::{
-        host_port,
+        host_port::{self, UrlParts},
         ids::is_local,
         network::{IpNetwork, IpNetworkExt as _},
         web_url::WebSocketUrl,
@@ -50,12 +50,12 @@ impl WebOrigin {
     /// Parses one origin, as a browser sends it or as its address bar shows it.
     pub(crate) fn exact(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
-        let (scheme, address) = text.strip_suffix('/').unwrap_or(&text).split_once("://")?;
-        let default_port = if scheme == "https" { 443 } else { 80 };
-        let (host, port) = host_port::parse(address, "", default_port).ok()?;
+        let url = UrlParts::split(&text, "");
+        let (host, port) = host_port::parse(url.address, "", url.web_port()).ok()?;
+        let is_origin = !url.scheme.is_empty() && url.path.is_empty() && url.query.is_empty();
         // A non-ASCII name could never match, because browsers send it in Punycode.
-        let is_valid = text.is_ascii() && !scheme.is_empty();
-        is_valid.then(|| Self::Exact { scheme: scheme.to_owned(), host: host.to_owned(), port })
+        let is_valid = is_origin && text.is_ascii();
+        is_valid.then(|| Self::Exact { scheme: url.scheme, host: host.to_owned(), port })
     }
 
     /// Returns whether this set contains `origin`. `None` is an opaque origin, which a file or a
