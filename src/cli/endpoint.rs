@@ -1,4 +1,7 @@
 //! HTTP requests to one address of the admin API. Each request uses a new connection.
+//!
+//! We connect by ourselves and give hyper the stream, because ureq's stable API neither takes the
+//! IP address for a name nor says whether a failed request was sent.
 
 use std::{
     fmt::Display,
@@ -22,19 +25,25 @@ use emnetchain_common::{
     platform::text::read_text,
 };
 use emnetchain_service::{
-    cluster::rpc::transport::Stream,
     config::{Setting, Sources, ValueError},
     ops::http::{
         Addressee, DEFAULT_ADDR,
         access::{CLI_USER_AGENT, LocalToken},
     },
 };
-use futures_util::StreamExt as _;
-use hyper::{body::Body as _, client::conn::http1};
+use futures_util::{StreamExt as _, TryFutureExt as _};
+use hyper::{
+    body::Body as _,
+    client::conn::http1::{self, SendRequest},
+};
 use hyper_util::rt::TokioIo;
 use serde::de::DeserializeOwned;
 use serde_json::Value as Json;
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    time::timeout,
+};
 
 use super::{failure::Failure, named_instance::NamedInstance};
 
@@ -61,8 +70,8 @@ pub(super) struct AdminEndpoint {
     address: String,
     /// The one of its addresses to use; otherwise the first that accepts.
     pinned: Option<SocketAddr>,
-    /// For a proxy in front of the instance.
-    tls: Option<TlsClient>,
+    /// For a proxy in front of the instance, with the name that its certificate must have.
+    tls: Option<(TlsClient, String)>,
     /// Whether the token may cross a public network in plaintext.
     is_insecure: bool,
     token: Option<String>,
@@ -111,9 +120,7 @@ impl Setting for InstanceAddrs {
 
 /// `--http-addr` as a client reads it: unlike a listener, it may name a host.
 enum InstanceAddr {
-    At(String),
-    Insecure(String),
-    Secure(String),
+    At { address: String, tls_name: Option<String>, is_insecure: bool },
     Auto,
     Off,
 }
@@ -131,30 +138,16 @@ impl Setting for InstanceAddr {
             return Err(ValueError("this command is about one instance; give one address".into()));
         }
         let (text, is_insecure) = split_insecure(text);
-        if let Some(rest) = text.strip_prefix("https://")
-            && let Ok((host, port)) = host_port::parse(rest.trim_end_matches('/'), "", 443)
-        {
-            let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-            return Ok(Self::Secure(format!("{host}:{port}")));
-        }
-        let is_host = |host: &str| !host.contains(':') || host.starts_with('[');
-        match host_port::split(text).is_some_and(|(host, _)| is_host(host)) {
-            true if is_insecure => Ok(Self::Insecure(text.to_owned())),
-            true => Ok(Self::At(text.to_owned())),
-            false => Err(ValueError(format!(
+        let secure = text.strip_prefix("https://").map(|rest| (rest.trim_end_matches('/'), 443));
+        let (address, default_port) = secure.unwrap_or((text, 0));
+        let Ok((host, port @ 1..)) = host_port::parse(address, "", default_port) else {
+            return Err(ValueError(format!(
                 "{text:?} is not the address of an instance; write HOST:PORT, such as \
                  localhost:9180, or ip:port or [ip]:port"
-            ))),
-        }
-    }
-}
-
-/// Returns the `Host` header. On loopback it is the IP address, by which the instance recognises a
-/// local request.
-fn host(given: &str, reached: Option<SocketAddr>) -> String {
-    match reached {
-        Some(reached) if reached.ip().to_canonical().is_loopback() => reached.to_string(),
-        Some(_) | None => given.to_owned(),
+            )));
+        };
+        let tls_name = secure.map(|_| host.to_owned());
+        Ok(Self::At { address: host_port::join(host, port), tls_name, is_insecure })
     }
 }
 
@@ -167,6 +160,15 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
         }
         Ok(_) | Err(_) => TcpStream::connect(address).await,
     }
+}
+
+/// Starts HTTP on a stream. The connection ends when its response is dropped.
+async fn start_http(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+) -> hyper::Result<SendRequest<Body>> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    Ok(sender)
 }
 
 impl AdminEndpoint {
@@ -190,19 +192,18 @@ impl AdminEndpoint {
     }
 
     fn at(address: InstanceAddr, sources: &Sources) -> Result<Self, Failure> {
-        let tls =
-            matches!(address, InstanceAddr::Secure(_)).then(|| TlsClient::new(None)).transpose()?;
-        let is_insecure = matches!(address, InstanceAddr::Insecure(_));
         let named = NamedInstance::of(sources)?;
-        let address = match address {
-            InstanceAddr::At(it) | InstanceAddr::Insecure(it) | InstanceAddr::Secure(it) => it,
+        let (address, tls_name, is_insecure) = match address {
+            InstanceAddr::At { address, tls_name, is_insecure } => (address, tls_name, is_insecure),
             InstanceAddr::Auto => {
-                named.as_ref().and_then(|it| it.last_address).unwrap_or(DEFAULT_ADDR).to_string()
+                let last = named.as_ref().and_then(|it| it.last_address);
+                (last.unwrap_or(DEFAULT_ADDR).to_string(), None, false)
             }
             InstanceAddr::Off => {
                 return Err(Failure::usage("--http-addr is off; give an instance's address"));
             }
         };
+        let tls = tls_name.map(|name| TlsClient::new(None).map(|tls| (tls, name))).transpose()?;
         let token_file: Option<PathBuf> = sources.read_key("admin_token_file")?;
         let read = |path: &PathBuf| {
             let text = read_text(path);
@@ -220,21 +221,18 @@ impl AdminEndpoint {
     pub(super) async fn probe(&self) -> Result<Self, Failure> {
         // A denial is a sign of life too, and a wrong token must not count twice towards its limit.
         let anonymous = Self { token: None, local_token: None, ..self.clone() };
-        let mut request = anonymous.request(Method::GET, PROBE_PATH, Body::empty())?;
-        let (stream, is_local) = anonymous.open(&mut request, RESPONSE_TIMEOUT).await?;
-        let read = async |response: Response<Body>| {
-            let path = LocalToken::path_named_by(response.headers());
-            let local_token = path.filter(|_| is_local && self.token.is_none()).map(|path| {
-                let name = plain(&path.to_string_lossy());
-                LocalToken::read(path)
-                    .map_err(|error| Failure::disk(format!("cannot read {name}: {error}")))
-            });
-            if response.status().is_server_error() {
-                self.read(response).await?;
-            }
-            Ok(Self { local_token, ..self.clone() })
-        };
-        self.exchange(stream, request, RESPONSE_TIMEOUT, read).await
+        let request = anonymous.request(Method::GET, PROBE_PATH, Body::empty())?;
+        let (response, is_local) = anonymous.send(request, RESPONSE_TIMEOUT).await?;
+        let path = LocalToken::path_named_by(response.headers());
+        let local_token = path.filter(|_| is_local && self.token.is_none()).map(|path| {
+            let name = plain(&path.to_string_lossy());
+            LocalToken::read(path)
+                .map_err(|error| Failure::disk(format!("cannot read {name}: {error}")))
+        });
+        if response.status().is_server_error() {
+            self.read(response).await?;
+        }
+        Ok(Self { local_token, ..self.clone() })
     }
 
     /// Sends a request once, and returns its successful response.
@@ -244,13 +242,9 @@ impl AdminEndpoint {
         path: &str,
         body: Bytes,
     ) -> Result<JsonResponse, CallFailure> {
-        let mut request = self.request(method, path, body.into()).map_err(CallFailure::Refused)?;
-        let stream = self.open(&mut request, RESPONSE_TIMEOUT).await;
-        let (stream, _) = stream.map_err(CallFailure::Unserved)?;
-        let read = async |response| Ok(self.read(response).await);
-        let answer = self.exchange(stream, request, RESPONSE_TIMEOUT, read).await;
-        let json = answer.map_err(CallFailure::InDoubt)??;
-        Ok(JsonResponse { address: self.address.clone(), json })
+        let request = self.request(method, path, body.into()).map_err(CallFailure::Refused)?;
+        let (response, _) = self.send(request, RESPONSE_TIMEOUT).await?;
+        Ok(JsonResponse { address: self.address.clone(), json: self.read(response).await? })
     }
 
     /// Passes a stream of events to `write`, from behind `last_id` on.
@@ -260,11 +254,15 @@ impl AdminEndpoint {
         last_id: &str,
         mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> StreamEnd {
-        let endpoint = match self.with_token() {
-            Ok(endpoint) => endpoint,
-            Err(why) => return StreamEnd::Lost(why),
-        };
-        let read = async |response: Response<Body>| {
+        let follow = async {
+            let endpoint = match self.token {
+                Some(_) => self.clone(),
+                // The probe finds the instance's own token.
+                None => self.within(WATCH_TIMEOUT, self.probe()).await?,
+            };
+            let mut request = self.request(Method::GET, path, Body::empty())?;
+            request.headers_mut().insert("last-event-id", last_id.parse().map_err(Failure::usage)?);
+            let (response, _) = endpoint.send(request, WATCH_TIMEOUT).await?;
             let status = response.status();
             if status != StatusCode::OK {
                 let why = endpoint.read(response).await.expect_err("only 200 is a success").into();
@@ -279,41 +277,15 @@ impl AdminEndpoint {
             }
             Err(Failure::unavailable(format!("the stream from {} has ended", self.address)))
         };
-        let end = self.request(Method::GET, path, Body::empty()).and_then(|mut request| {
-            request.headers_mut().insert("last-event-id", last_id.parse().map_err(Failure::usage)?);
-            runtime()?.block_on(endpoint.send(request, WATCH_TIMEOUT, read))
-        });
+        let end = runtime().and_then(|runtime| runtime.block_on(follow));
         end.map_or_else(StreamEnd::Lost, StreamEnd::Final)
-    }
-
-    /// Returns this endpoint for a watch. Without a given token, it probes for the instance's own.
-    fn with_token(&self) -> Result<Self, Failure> {
-        if self.token.is_some() {
-            return Ok(self.clone());
-        }
-        let probed = runtime()?.block_on(async { timeout(WATCH_TIMEOUT, self.probe()).await });
-        probed.map_err(|_| self.timed_out())?
-    }
-
-    /// Performs the TLS handshake, if the address asks for one.
-    async fn secure(&self, stream: TcpStream) -> Result<Box<dyn Stream>, Failure> {
-        let Some(tls) = &self.tls else { return Ok(Box::new(stream)) };
-        let host = host_port::split(&self.address).map_or("", |(host, _)| host);
-        let stream = Box::pin(tls.connect(stream, host.trim_matches(['[', ']']))).await;
-        Ok(Box::new(stream.map_err(|error| {
-            // The hints of the error itself are for nodes.
-            let cause = std::error::Error::source(&error).unwrap_or(&error);
-            Failure::unavailable(format!(
-                "{}: {cause}; SSL_CERT_FILE can name a private CA",
-                self.address
-            ))
-        })?))
     }
 
     /// Fails, with the instance's reason, unless it can serve clients now.
     pub(super) fn check_ready(&self) -> Result<(), Failure> {
         let request = self.request(Method::GET, "/readyz", Body::empty())?;
-        let read = async |response: Response<Body>| {
+        runtime()?.block_on(async {
+            let (response, _) = self.send(request, RESPONSE_TIMEOUT).await?;
             let status = response.status();
             if ![StatusCode::OK, StatusCode::SERVICE_UNAVAILABLE].contains(&status) {
                 return self.read(response).await.map(drop).map_err(Failure::from);
@@ -323,8 +295,7 @@ impl AdminEndpoint {
                 (StatusCode::OK, _) => Err(unexpected_response(&self.address)),
                 (_, why) => Err(Failure::unavailable(format!("not ready: {}", plain(why)))),
             }
-        };
-        runtime()?.block_on(self.send(request, RESPONSE_TIMEOUT, read))
+        })
     }
 
     /// Streams the body of a GET response, of any size, to `write`. The response must begin within
@@ -337,7 +308,8 @@ impl AdminEndpoint {
         mut write: impl FnMut(&[u8]) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
         let request = self.request(Method::GET, path, Body::empty())?;
-        let read = async |response: Response<Body>| {
+        let download = async {
+            let (response, _) = self.send(request, response_timeout).await?;
             if response.status() != StatusCode::OK {
                 return self.read(response).await.map(drop).map_err(Failure::from);
             }
@@ -367,7 +339,7 @@ impl AdminEndpoint {
         };
         runtime()?.block_on(async {
             tokio::select! {
-                done = self.send(request, response_timeout, read) => done,
+                done = download => done,
                 why = stop => Err(why),
             }
         })
@@ -385,24 +357,22 @@ impl AdminEndpoint {
         request.body(body).map_err(Failure::usage)
     }
 
-    /// Sends a request and passes the response to `read`.
-    async fn send<T>(
+    /// Returns when the response begins, and also whether it is from loopback, without TLS. The
+    /// connection and the response may each take up to `limit`.
+    async fn send(
         &self,
         mut request: Request<Body>,
-        response_timeout: Duration,
-        read: impl AsyncFnOnce(Response<Body>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let (stream, _) = self.open(&mut request, response_timeout).await?;
-        self.exchange(stream, request, response_timeout, read).await
+        limit: Duration,
+    ) -> Result<(Response<Body>, bool), CallFailure> {
+        let opened = self.within(limit, self.open(request.headers_mut())).await;
+        let (mut sender, is_local) = opened.map_err(CallFailure::Unserved)?;
+        let response = sender.send_request(request).map_err(|error| self.broken(error));
+        let response = self.within(limit, response).await.map_err(CallFailure::InDoubt)?;
+        Ok((response.map(Body::new), is_local))
     }
 
     /// Connects, and sets the headers that depend on the peer. No byte of the request is sent yet.
-    /// Also returns whether the peer is on loopback, without TLS.
-    async fn open(
-        &self,
-        request: &mut Request<Body>,
-        response_timeout: Duration,
-    ) -> Result<(Box<dyn Stream>, bool), Failure> {
+    async fn open(&self, headers: &mut HeaderMap) -> Result<(SendRequest<Body>, bool), Failure> {
         let unreachable = |error: io::Error| {
             Failure::unavailable(format!(
                 "cannot connect to {}: {error}; start the instance, or set --http-addr (by \
@@ -410,26 +380,30 @@ impl AdminEndpoint {
                 self.address
             ))
         };
-        let timed_out = |_| self.timed_out();
         let target = self.pinned.map_or_else(|| self.address.clone(), |it| it.to_string());
-        let stream = timeout(response_timeout, connect(&target)).await.map_err(timed_out)?;
-        let stream = stream.map_err(unreachable)?;
-        let has_token = request.headers().contains_key(header::AUTHORIZATION);
-        if has_token && self.tls.is_none() && !self.is_insecure {
-            let peer = stream.peer_addr().map_err(unreachable)?;
+        let stream = connect(&target).await.map_err(unreachable)?;
+        let peer = stream.peer_addr().map_err(unreachable)?;
+        if self.token.is_some() && self.tls.is_none() && !self.is_insecure {
             PlaintextSecret::ADMIN_TOKEN.check(peer.ip()).map_err(Failure::usage)?;
         }
-        let peer = stream.peer_addr().ok().filter(|_| self.tls.is_none());
-        let host = host(&self.address, peer);
-        let wrong = |_| Failure::usage(format!("{host:?} is not a valid host name"));
-        let host = host.parse().map_err(wrong)?;
-        request.headers_mut().insert(header::HOST, host);
-        let local = peer.filter(|peer| peer.ip().to_canonical().is_loopback());
-        if let Some(peer) = local {
-            self.add_local_headers(request.headers_mut(), peer)?;
+        // An instance recognises a local request by a loopback address in `Host`.
+        let is_local = self.tls.is_none() && peer.ip().to_canonical().is_loopback();
+        let host = if is_local { peer.to_string() } else { self.address.clone() };
+        headers.insert(header::HOST, host.parse().map_err(Failure::usage)?);
+        if is_local {
+            self.add_local_headers(headers, peer)?;
         }
-        let stream = timeout(response_timeout, self.secure(stream)).await.map_err(timed_out)??;
-        Ok((stream, local.is_some()))
+        let sender = if let Some((tls, name)) = &self.tls {
+            let stream = Box::pin(tls.connect(stream, name)).await.map_err(|error| {
+                // The hints of the error itself are for nodes.
+                let cause = std::error::Error::source(&error).unwrap_or(&error);
+                self.broken(format!("{cause}; SSL_CERT_FILE can name a private CA"))
+            })?;
+            start_http(stream).await
+        } else {
+            start_http(stream).await
+        };
+        Ok((sender.map_err(|error| self.broken(error))?, is_local))
     }
 
     /// Adds the headers that are only for an instance on this machine.
@@ -445,31 +419,6 @@ impl AdminEndpoint {
             headers.insert(header::AUTHORIZATION, bearer);
         }
         Ok(())
-    }
-
-    async fn exchange<T>(
-        &self,
-        stream: Box<dyn Stream>,
-        request: Request<Body>,
-        response_timeout: Duration,
-        read: impl AsyncFnOnce(Response<Body>) -> Result<T, Failure>,
-    ) -> Result<T, Failure> {
-        let timed_out = |_| self.timed_out();
-        let broken =
-            |error: hyper::Error| Failure::unavailable(format!("{}: {error}", self.address));
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(broken)?;
-        let exchange = async {
-            let response =
-                timeout(response_timeout, sender.send_request(request)).await.map_err(timed_out)?;
-            read(response.map_err(broken)?.map(Body::new)).await
-        };
-        tokio::pin!(exchange);
-        tokio::select! {
-            response = &mut exchange => response,
-            // Keep polling after the connection ends, to get the buffered body or the error.
-            _ = connection => exchange.await,
-        }
     }
 
     /// Parses a JSON response, and classifies an error.
@@ -506,13 +455,21 @@ impl AdminEndpoint {
     }
 
     async fn body(&self, response: Response<Body>) -> Result<Bytes, Failure> {
-        let body =
-            timeout(RESPONSE_TIMEOUT, to_bytes(response.into_body(), RESPONSE_BYTES_MAX)).await;
-        body.map_err(|_| self.timed_out())?.map_err(Failure::unavailable)
+        let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX);
+        self.within(RESPONSE_TIMEOUT, body.map_err(Failure::unavailable)).await
     }
 
-    fn timed_out(&self) -> Failure {
-        Failure::unavailable(format!("the request to {} timed out", self.address))
+    async fn within<T>(
+        &self,
+        limit: Duration,
+        step: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let late = |_| Failure::unavailable(format!("the request to {} timed out", self.address));
+        timeout(limit, step).await.map_err(late)?
+    }
+
+    fn broken(&self, why: impl Display) -> Failure {
+        Failure::unavailable(format!("{}: {why}", self.address))
     }
 }
 
