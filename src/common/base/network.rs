@@ -1,4 +1,5 @@
-//! A range of IP addresses in CIDR notation.
+//! A range of IP addresses in CIDR notation. The crate ipnet would save only a dozen lines, and
+//! count against the client's limit of crates.
 
 use std::{net::IpAddr, str::FromStr};
 

@@ -4,6 +4,9 @@
 //! A tunnel (RFC 9110, 9.3.6) leads to an IP address where possible, because failover and the relay
 //! need one particular instance. But behind a proxy, DNS may not know outside names, and the proxy
 //! may admit only names. [`BY_NAME`] then stands for the address that the proxy chooses.
+//!
+//! hyper-util would add 15 crates to the client, its matcher ignores ports in `NO_PROXY`, and its
+//! tunnel does not report the status of a refusal.
 
 mod settings;
 
