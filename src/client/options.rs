@@ -99,7 +99,7 @@ pub(super) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::v2::client::NodeRequest;
+    use crate::base::ids::{Part, PartExt as _};
 
     #[test]
     fn texts_within_their_limits_fit_however_they_are_escaped() {
@@ -117,8 +117,7 @@ mod tests {
         let socket = "[1111:2222:3333:4444:5555:6666:7777:8888]:65535".parse().unwrap();
         let data = "x".repeat(CREDENTIALS_BYTES_MAX - r#","data":"""#.len());
         let credentials = Credentials { data, ..Credentials::default() };
-        let connect =
-            NodeRequest::connect([socket; 2], 1 << 53, &["tail", "head"], &credentials).encode();
+        let connect = credentials.connect([socket; 2], 1 << 53, Part::BOTH.into()).encode();
         assert!(connect.len() <= MESSAGE_BYTES_MAX, "{}", connect.len());
     }
 

@@ -16,7 +16,7 @@ use crate::{
         core::network::PageNetwork,
         url::{ADDRESSES_MAX, HostPort, Scheme, ServiceUrl},
     },
-    wire::v2::client::ServerUpdate,
+    wire::v2::ServerMessage,
 };
 
 /// What a page announces. The service replaces it by a placeholder.
@@ -110,8 +110,8 @@ impl InstanceDirectory {
     }
 
     /// Takes the addresses in a message from the instance at `from`. Returns whether it has any.
-    pub(super) fn learn(&mut self, from: &WebSocketUrl, update: &ServerUpdate<'_>) -> bool {
-        let (ServerUpdate::Hello { servers, .. } | ServerUpdate::Move { servers, .. }) = update
+    pub(super) fn learn(&mut self, from: &WebSocketUrl, update: &ServerMessage<'_>) -> bool {
+        let (ServerMessage::Hello { servers, .. } | ServerMessage::Move { servers, .. }) = update
         else {
             return false;
         };
@@ -120,10 +120,10 @@ impl InstanceDirectory {
         if !urls.is_empty() {
             self.advertised = urls;
         }
-        if let ServerUpdate::Hello { seen, reflectors, .. } = update {
+        if let ServerMessage::Hello { seen, udp, .. } = update {
             self.current = Some(from.clone());
             self.seen = *seen;
-            self.stun = stun_servers(from, reflectors);
+            self.stun = stun_servers(from, udp);
         }
         true
     }
@@ -281,8 +281,9 @@ mod tests {
         let hosts = |url, has_token| {
             let (mut directory, _) = directory(&[url]).unwrap();
             let own = directory.given[0].clone();
-            let servers = &["b.example:1", "wss://c.example", "10.0.0.4:1"].map(String::from);
-            directory.learn(&own, &ServerUpdate::Move { servers, within: 0.0 });
+            let servers =
+                ["b.example:1", "wss://c.example", "10.0.0.4:1"].map(String::from).to_vec();
+            directory.learn(&own, &ServerMessage::Move { servers, within: Duration::ZERO });
             let urls = directory.candidates(&[], has_token);
             let mut hosts = Vec::from_iter(urls.into_iter().map(|it| it.host));
             hosts.sort();
@@ -298,8 +299,8 @@ mod tests {
     fn an_instance_that_has_failed_comes_last_and_none_is_less_secure() {
         let (mut directory, _) = directory(&["wss://a/blue"]).unwrap();
         let own = directory.given[0].clone();
-        let servers = &["ws://b", "c:8081", "wss://a/", "no url"].map(String::from);
-        assert!(directory.learn(&own, &ServerUpdate::Move { servers, within: 0.0 }));
+        let servers = ["ws://b", "c:8081", "wss://a/", "no url"].map(String::from).to_vec();
+        assert!(directory.learn(&own, &ServerMessage::Move { servers, within: Duration::ZERO }));
         let order = |tried| {
             Vec::from_iter(directory.candidates(tried, false).into_iter().map(|it| it.host))
         };

@@ -26,7 +26,7 @@ use crate::{
         driver::NodeDriver,
         event::Trouble,
     },
-    wire::{Decoder, Dialect, v2::client::ServerUpdate},
+    wire::{Decoder, Dialect, v2::ServerMessage},
 };
 
 /// The first and the longest wait for a handshake. It doubles after each round without success.
@@ -95,7 +95,7 @@ impl PageSockets {
     ) {
         let remaining = VecDeque::from(self.directory.candidates(&tried, has_token));
         let (is_only_url, deadline) = (remaining.len() == 1, clock::now());
-        let decoder = Decoder::new(Dialect::Seed);
+        let decoder = Decoder::new(Dialect::Json);
         let dial = SessionDial { connection, remaining, tried, is_only_url, deadline, decoder };
         self.dial_next(Box::new(dial), request.into_bytes());
     }
@@ -225,8 +225,8 @@ impl PageSockets {
             SocketPurpose::Session(dial) => dial,
         };
         while let Some(decoded) = dial.decoder.next(&mut bytes) {
-            let update = decoded.as_ref().ok().and_then(ServerUpdate::parse);
-            if update.is_some_and(|update| self.directory.learn(url, &update)) {
+            let update = decoded.as_ref().map(ServerMessage::decode);
+            if update.is_ok_and(|update| self.directory.learn(url, &update)) {
                 driver.handle(Input::Page(self.directory.network()));
             }
             driver.handle(Input::Received { connection: dial.connection, decoded });

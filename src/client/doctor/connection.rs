@@ -22,7 +22,7 @@ use crate::{
     },
     wire::{
         Decoder, Dialect, Object,
-        v2::client::{NodeRequest, ServerUpdate},
+        v2::{ClientMessage, ServerMessage},
     },
 };
 
@@ -99,7 +99,7 @@ impl DoctorConnection {
                 (Box::new(stream), chain)
             }
         };
-        let (stream, decoder) = (BufReader::new(stream), Decoder::new(Dialect::Seed));
+        let (stream, decoder) = (BufReader::new(stream), Decoder::new(Dialect::Json));
         Ok(Self { stream, decoder, read_bytes: 0, local_ip, hops, is_tunnelled, certificates })
     }
 
@@ -111,7 +111,7 @@ impl DoctorConnection {
     /// Sends a request, and waits for the message named `awaited`.
     pub(super) async fn ask(
         &mut self,
-        request: &NodeRequest<'_>,
+        request: &ClientMessage,
         awaited: &'static str,
         within: Duration,
     ) -> Result<Object, StepError> {
@@ -160,7 +160,7 @@ impl DoctorConnection {
             if object.text("msg") == Some(awaited) {
                 return Ok(object);
             }
-            if let Some(ServerUpdate::Error { code, text, .. }) = ServerUpdate::parse(&object) {
+            if let ServerMessage::Error { code, text, .. } = ServerMessage::decode(&object) {
                 return Err(StepError::Refused { code: code.to_owned(), text: text.to_owned() });
             }
         }

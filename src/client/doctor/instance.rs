@@ -11,7 +11,7 @@ use super::{
 use crate::{
     base::{clock, ids::is_local, x509},
     client::{io::tls::TlsConnectError, url::HostPort},
-    wire::v2::client::{NodeRequest, ServerUpdate},
+    wire::v2::{ClientMessage, ServerMessage, client::PREFLIGHT},
 };
 
 /// The most entries that are taken from each list in HELLO.
@@ -51,16 +51,14 @@ pub(super) async fn greet(address: InstanceAddress) -> (Diagnosis, Option<Greete
             reflectors: Vec::new(),
             certificates: connection.certificates.clone(),
         };
-        let hello = connection.ask(&NodeRequest::preflight(), "HELLO", STEP_TIMEOUT).await?;
+        let hello = connection.ask(&PREFLIGHT, "HELLO", STEP_TIMEOUT).await?;
         connection.expect("PONG").await?;
         let sent_at = clock::now();
-        connection.ask(&NodeRequest::Ping, "PONG", STEP_TIMEOUT).await?;
+        connection.ask(&ClientMessage::Ping, "PONG", STEP_TIMEOUT).await?;
         instance.round_trip = clock::now().duration_since(sent_at);
         let millis = instance.round_trip.as_secs_f64() * 1e3;
-        if let Some(ServerUpdate::Hello { seen, servers, reflectors, .. }) =
-            ServerUpdate::parse(&hello)
-        {
-            [instance.servers, instance.reflectors] = [servers, reflectors].map(|listed| {
+        if let ServerMessage::Hello { seen, servers, udp, .. } = ServerMessage::decode(&hello) {
+            [instance.servers, instance.reflectors] = [servers, udp].map(|listed| {
                 let listed = listed.iter().take(ADVERTISED_MAX);
                 listed.filter_map(|text| HostPort::parse(text, "", 0).ok()).collect()
             });

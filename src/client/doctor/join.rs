@@ -14,10 +14,7 @@ use crate::{
     client::options::{node_keys, random_bytes},
     wire::{
         room::{BAD_ACCESS_TOKEN, REMOVED, ROOM_CLOSED, ROOM_FULL, TOKEN_EXPIRED},
-        v2::{
-            Code,
-            client::{Credentials, NodeRequest},
-        },
+        v2::{ClientMessage, Code, client::Credentials},
     },
 };
 
@@ -83,7 +80,7 @@ pub(super) async fn check(
             .push(relay.skip("not checked: only a member of a room may use it", advice));
     }
     // Also after a timeout, because the join may still be stored.
-    let left = connection.ask(&NodeRequest::Leave, "BYE", STEP_TIMEOUT).await;
+    let left = connection.ask(&ClientMessage::Leave, "BYE", STEP_TIMEOUT).await;
     if let (Ok(_), Err(error)) = (welcome, left) {
         findings.push(topic.warn(
             format!("could not leave: {error}"),
@@ -107,10 +104,10 @@ fn prepare(instance: &GreetedInstance, chain: &TrialChain) -> io::Result<(String
     let name = "doctor".to_owned();
     let credentials =
         Credentials { secret, chain, token, name, access_token, ..Credentials::default() };
-    let connect =
-        NodeRequest::connect([tail.local_addr()?, head.local_addr()?], 1, &[], &credentials);
+    let connect = credentials.connect([tail.local_addr()?, head.local_addr()?], 1, Vec::new());
     let keys = node_keys(random_bytes()?)?;
-    let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes)).encode();
+    let identify = credentials.identify(1, keys.public, false, |bytes| keys.sign(bytes));
+    let identify = ClientMessage::Identify(identify).encode();
     Ok((connect.encode() + &identify + &credentials.access(), [tail, head]))
 }
 

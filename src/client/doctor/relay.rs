@@ -15,7 +15,10 @@ use super::{
     instance::GreetedInstance,
 };
 use crate::{
-    base::{clock, ids::is_local},
+    base::{
+        clock,
+        ids::{Part, is_local},
+    },
     client::{
         core::link::{
             quic::PACKET_BYTES_MAX,
@@ -23,7 +26,10 @@ use crate::{
         },
         io::relay::{RelayChannel, RelayReport},
     },
-    wire::v2::client::{NodeRequest, OfferedRelay, RelayRefusal, ServerUpdate},
+    wire::{
+        relay::{GrantRefusal, RelayGrant},
+        v2::{ClientMessage, ServerMessage},
+    },
 };
 
 /// The largest packet of a link. With TURN's header it exceeds the smallest MTU of IPv6.
@@ -81,21 +87,21 @@ impl RelaySurvey {
     async fn check_transport(
         &mut self,
         instance: &GreetedInstance,
-        offer: &OfferedRelay<'_>,
+        offer: &RelayGrant,
         is_udp: bool,
     ) -> Diagnosis {
         let (topic, dialled) = (DoctorCheck::Relay.of(self.dialled), self.dialled);
         // Only the built-in relay names its port. It shares the chain port, and so its TLS.
-        let port = offer.own_port;
+        let port = offer.port;
         let (transport, listed, guessed) = if is_udp {
             let guessed = port.filter(|it| *it != 0).map(|it| SocketAddr::new(dialled.ip(), it));
-            (RelayTransport::Udp, offer.udp, guessed)
+            (RelayTransport::Udp, &offer.udp, guessed)
         } else if port.is_some() && instance.address.tls.is_some() {
-            (RelayTransport::Tls, offer.tcp, Some(dialled))
+            (RelayTransport::Tls, &offer.tcp, Some(dialled))
         } else {
-            (RelayTransport::Tcp, offer.tcp, port.map(|_| dialled))
+            (RelayTransport::Tcp, &offer.tcp, port.map(|_| dialled))
         };
-        let mut listed: Vec<SocketAddr> = listed.iter().filter_map(|it| it.parse().ok()).collect();
+        let mut listed = listed.clone();
         // As for a node, a private address is none of a public service.
         listed.retain(|it| is_local(dialled.ip()) || !is_local(it.ip()));
         listed.sort_by_key(|it| (Some(*it) != guessed, it.is_ipv4() != dialled.is_ipv4()));
@@ -164,7 +170,7 @@ pub(super) async fn check(
     let topic = DoctorCheck::Relay.of(instance.address.at);
     // A grant has only two allocations, so each transport gets its own.
     for (link, is_udp) in [(1, true), (2, false)] {
-        let request = NodeRequest::Relay { part: "tail", link, shared: false };
+        let request = ClientMessage::Relay { part: Part::Tail, link, shared: false };
         let answer = match connection.ask(&request, "RELAY", STEP_TIMEOUT).await {
             Ok(answer) => answer,
             Err(error) => {
@@ -172,40 +178,34 @@ pub(super) async fn check(
                 break;
             }
         };
-        let offer = match ServerUpdate::parse(&answer) {
-            Some(ServerUpdate::Relay { offer, .. }) => offer,
-            Some(_) | None => Err(RelayRefusal::Temporary("")),
+        let answer = ServerMessage::decode(&answer);
+        let ServerMessage::Relay(offer) = answer else {
+            let why = if let ServerMessage::RelayRefused { why, .. } = answer { why } else { "" };
+            let (detail, advice) = explain_refusal(why);
+            survey.findings.push(topic.warn(detail, advice));
+            break;
         };
-        match offer {
-            Ok(offer) => {
-                survey.stun_port = offer.own_port;
-                survey.issuer = offer.own_port.and(offer.issuer);
-                let finding = survey.check_transport(instance, &offer, is_udp).await;
-                survey.findings.push(finding);
-            }
-            Err(refusal) => {
-                let (detail, advice) = explain_refusal(refusal);
-                survey.findings.push(topic.warn(detail, advice));
-                break;
-            }
-        }
+        survey.stun_port = offer.port;
+        survey.issuer = offer.port.and(offer.instance.zip(offer.instances));
+        let finding = survey.check_transport(instance, &offer, is_udp).await;
+        survey.findings.push(finding);
     }
     excuse_if_any_works(&mut survey.findings);
     survey
 }
 
-fn explain_refusal(refusal: RelayRefusal<'_>) -> (String, &'static str) {
-    let (detail, advice) = match refusal {
-        RelayRefusal::Off => {
+fn explain_refusal(why: &str) -> (String, &'static str) {
+    let (detail, advice) = match GrantRefusal::parse(why) {
+        Some(GrantRefusal::Off) => {
             ("the relay is off", "remove --relay off from the instance's settings")
         }
-        RelayRefusal::Temporary("full") => {
+        Some(GrantRefusal::Full) => {
             ("the relay is full", "raise --relay-allocations-max, or add instances")
         }
-        RelayRefusal::Temporary("draining") => {
+        Some(GrantRefusal::Draining) => {
             ("the instance is draining", "restart it, or remove it from DNS or the load balancer")
         }
-        RelayRefusal::Temporary(why) => {
+        Some(GrantRefusal::Rate | GrantRefusal::Unknown) | None => {
             return (format!("the relay was refused ({})", quote(why)), "try again later");
         }
     };
@@ -252,12 +252,13 @@ struct RelayTrial {
 impl RelayTrial {
     fn start(
         instance: &GreetedInstance,
-        offer: &OfferedRelay<'_>,
+        offer: &RelayGrant,
         server: SocketAddr,
         transport: RelayTransport,
     ) -> Self {
         let (sender, reports) = mpsc::channel(16);
-        let ends = [(0, offer.own), (1, offer.peer)].map(|(id, [user, pass])| {
+        let [own, peer] = offer.credentials();
+        let ends = [(0, own), (1, peer)].map(|(id, [user, pass])| {
             let InstanceAddress { tls, proxy, .. } = instance.address.clone();
             let channel = RelayChannel::open(server, transport, tls, proxy, id, sender.clone());
             (Allocation::new(server, transport, user, pass, clock::now()), channel)

@@ -27,7 +27,7 @@ use crate::{
     base::{limits::WEBSOCKET_MESSAGE_BYTES_MAX, web_url::WebSocketUrl},
     wire::{
         Decoder, Dialect,
-        v2::client::{NodeRequest, ServerUpdate},
+        v2::{ServerMessage, client::PREFLIGHT},
     },
 };
 
@@ -127,7 +127,7 @@ async fn ask(
     let config = WebSocketConfig::default().max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
     let mut context = WebSocketContext::new(Role::Client, Some(config.write_buffer_size(0)));
     let (mut frames, mut decoder) = (FrameBuffer::default(), Decoder::new(Dialect::Json));
-    let preflight = Message::text(NodeRequest::preflight().encode());
+    let preflight = Message::text(PREFLIGHT.encode());
     context.write(&mut frames, preflight).map_err(Box::new)?;
     // After a failed write, a refusal may still be there to read.
     let _ = connection.write_bytes(&frames.written).await;
@@ -145,10 +145,10 @@ async fn ask(
         };
         // HELLO is the first line of a session.
         let object = decoder.next(&mut &bytes[..]).and_then(Result::ok);
-        if let Some(ServerUpdate::Hello { seen, servers, .. }) =
-            object.as_ref().and_then(ServerUpdate::parse)
+        if let Some(ServerMessage::Hello { seen, servers, .. }) =
+            object.as_ref().map(ServerMessage::decode)
         {
-            return Ok(WebHello { seen, servers: servers.to_vec() });
+            return Ok(WebHello { seen, servers });
         }
     }
 }

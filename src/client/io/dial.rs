@@ -292,7 +292,7 @@ pub(super) async fn exchange(
     reports: &mpsc::Sender<Input<'static>>,
 ) -> io::Result<()> {
     send(&mut stream, &request).await?;
-    let mut decoder = Decoder::new(Dialect::Seed);
+    let mut decoder = Decoder::new(Dialect::Json);
     let (mut buffer, mut junk_bytes) = ([0; 1024], 0);
     while junk_bytes < JUNK_BYTES_MAX {
         let count = tokio::select! {

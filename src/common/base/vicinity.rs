@@ -27,21 +27,18 @@ impl Vicinity {
         }
     }
 
-    /// Decodes the value of the field, if it was sent.
-    pub(crate) fn parse(near: Option<&str>) -> Self {
-        match near {
-            Some("address") => Self::SameAddress,
-            Some("private") => Self::Private,
-            Some(_) | None => Self::Unknown,
-        }
+    /// Decodes the value of the field.
+    pub(crate) fn parse(near: &str) -> Self {
+        let known = [Self::SameAddress, Self::Private];
+        known.into_iter().find(|it| it.as_str() == near).unwrap_or_default()
     }
 
-    /// Returns the value of the field, if it is sent.
-    pub(crate) fn as_str(self) -> Option<&'static str> {
+    /// Returns the value of the field, which is left out if it is empty.
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Self::Unknown => None,
-            Self::SameAddress => Some("address"),
-            Self::Private => Some("private"),
+            Self::Unknown => "",
+            Self::SameAddress => "address",
+            Self::Private => "private",
         }
     }
 }

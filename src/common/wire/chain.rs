@@ -5,8 +5,6 @@
 //! - replies: `{"msg":"CONNECT","part":"head","ip":"ip:port"}` and the same for `tail`
 
 use std::net::IpAddr;
-#[cfg(feature = "client")]
-use std::net::SocketAddr;
 
 use serde::Serialize;
 
@@ -51,43 +49,9 @@ pub fn reply(part: Part, ip: &Socket) -> Vec<u8> {
     serde_json::to_vec(&reply).expect("strings encode")
 }
 
-/// Encodes a client's request. It must be sent in one write with nothing after it, because the
-/// original implementation reads only once.
-#[cfg(feature = "client")]
-pub fn request([tail, head]: [SocketAddr; 2]) -> String {
-    #[derive(Serialize)]
-    struct Request {
-        msg: &'static str,
-        head: SocketAddr,
-        tail: SocketAddr,
-    }
-    serde_json::to_string(&Request { msg: "CONNECT", head, tail }).expect("strings encode")
-}
-
-/// Decodes a [`reply`] into the client's side and the neighbour's socket.
-#[cfg(feature = "client")]
-pub fn parse_reply(object: &Object) -> Option<(Part, SocketAddr)> {
-    object.part().zip(object.neighbour())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(feature = "client")]
-    fn requests_and_replies_round_trip() {
-        let text = request(["[2001:db8::1]:6", "10.0.0.1:5"].map(|it| it.parse().unwrap()));
-        assert_eq!(text, r#"{"msg":"CONNECT","head":"10.0.0.1:5","tail":"[2001:db8::1]:6"}"#);
-        let object = serde_json::from_str(&text).unwrap();
-        let sent =
-            ConnectRequest::parse(&object, AddressPolicy::Any, [10, 0, 0, 1].into()).unwrap();
-        assert_eq!(sent.tail.0.to_string(), "[2001:db8::1]:6");
-        for part in [Part::Head, Part::Tail] {
-            let object = serde_json::from_slice(&reply(part, &sent.head.0)).unwrap();
-            assert_eq!(parse_reply(&object), Some((part, ([10, 0, 0, 1], 5).into())));
-        }
-    }
 
     #[test]
     fn join_replies_match_the_original_implementation() {

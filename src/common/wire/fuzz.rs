@@ -7,8 +7,6 @@ use super::{
     certificate::{CERTIFICATE_BYTES, IssuerKey, MemberCertificate},
     chain::ConnectRequest,
     emnet,
-    extensions::{self, V2Request},
-    identity::{self, MemberRequest, MemberUpdate, WelcomeIdentity},
     object::TEXTS_MAX,
     reflector::{answer, is_reflection},
     repair::ReconnectRequest,
@@ -16,8 +14,11 @@ use super::{
 };
 use crate::{
     base::{
-        ids::{ChainName, Endpoint, MemberId, PeerId, Socket},
-        limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX, SIGNAL_BYTES_MAX},
+        ids::{Endpoint, MemberId, PeerId, Socket},
+        limits::{
+            MEMBER_PAGE_MAX, MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX, PEER_TEXT_BYTES_MAX,
+            SIGNAL_BYTES_MAX,
+        },
         vicinity::Vicinity,
     },
     fuzz::{Target, TestRng, pieces},
@@ -161,120 +162,45 @@ fn emnet() {
     });
 }
 
-/// The fields of a CONNECT that enter the Raft log have a bounded size.
+/// Encodes a valid request again. An unverified address never gets past the parser, the fields that
+/// enter the Raft log have a bounded size, and a forwarded signal fits the recipient's size limit.
+fn checked_request(object: &Object, policy: AddressPolicy, source: IpAddr) -> Option<String> {
+    let request = ClientMessage::decode(object).ok().filter(|it| *it != ClientMessage::Unknown)?;
+    if let ClientMessage::Connect(connect) = &request {
+        let (head, tail) = connect.sockets(policy, source).ok()?;
+        for socket in [&head.0, &tail.0].into_iter().filter(|socket| !socket.is_placeholder()) {
+            assert_safe_to_announce(policy, source, socket);
+        }
+        assert_ne!(head.0.endpoint(), tail.0.endpoint());
+        let Connect { chain, name, key, data, .. } = &**connect;
+        assert!(chain.len() + name.len() + key.len() + data.len() <= 400);
+    }
+    if let ClientMessage::Signal { data, .. } | ClientMessage::MemberSignal { data, .. } = &request
+    {
+        // The longest form of a forwarded signal.
+        let ip = (std::net::Ipv6Addr::from_bits(u128::MAX), u16::MAX).into();
+        let (node, near) = (MemberId(u64::MAX), Vicinity::SameAddress);
+        let forwarded = ServerMessage::MemberSignal { node, ip, data, near }.encode();
+        assert!(data.len() <= SIGNAL_BYTES_MAX && forwarded.len() <= MESSAGE_BYTES_MAX);
+    }
+    if let ClientMessage::Members(page) = &request {
+        assert!(page.limit <= MEMBER_PAGE_MAX);
+    }
+    Some(request.encode())
+}
+
 #[test]
 fn v2() {
-    fuzz_port("v2", Dialect::Json, |object, policy, source| {
-        let message = ClientMessage::parse(object, policy, source).ok()?;
-        let json = match message {
-            ClientMessage::Connect(connect) => {
-                for socket in [&connect.head.0, &connect.tail.0] {
-                    if !socket.is_placeholder() {
-                        assert_safe_to_announce(policy, source, socket);
-                    }
-                }
-                let Connect { chain, secret, seq, name, key, data, .. } = &*connect;
-                let chain = chain.as_ref().map_or("", ChainName::shown);
-                assert!(chain.len() + name.len() + key.len() + data.len() <= 400);
-                serde_json::json!({
-                    "msg": "CONNECT", "head": connect.head.0.to_string(),
-                    "tail": connect.tail.0.to_string(), "secret": secret.0, "seq": seq,
-                    "chain": chain, "name": name, "key": key, "data": data,
-                })
-            }
-            ClientMessage::Lost { part, link } => {
-                serde_json::json!({"msg": "LOST", "part": part.as_str(), "link": link})
-            }
-            ClientMessage::Leave
-            | ClientMessage::Ping
-            | ClientMessage::Status
-            | ClientMessage::Unknown => return None,
-        };
-        Some(json.to_string())
-    });
+    fuzz_port("v2", Dialect::Json, checked_request);
 }
 
-/// An unverified address never gets past the parser, and a forwarded signal fits the recipient's
-/// size limit and arrives unchanged.
-#[test]
-fn ice() {
-    fuzz_port("ice", Dialect::Json, |object, policy, source| {
-        let json = match V2Request::parse(object, policy, source).ok()? {
-            V2Request::Connect(connect, ..) => {
-                for socket in [&connect.head.0, &connect.tail.0] {
-                    if !socket.is_placeholder() {
-                        assert_safe_to_announce(policy, source, socket);
-                    }
-                }
-                assert_ne!(connect.head.0.endpoint(), connect.tail.0.endpoint());
-                serde_json::json!({
-                    "msg": "CONNECT", "head": connect.head.0.to_string(), "caps": ["ice", "id"],
-                    "tail": connect.tail.0.to_string(), "secret": connect.secret.0, "seq": 1,
-                })
-            }
-            V2Request::Signal { part, link, data } => {
-                let forwarded = extensions::signal(part, link, &data, Vicinity::SameAddress);
-                assert!(data.len() <= SIGNAL_BYTES_MAX && forwarded.len() <= MESSAGE_BYTES_MAX);
-                return Some(String::from_utf8(forwarded).expect("JSON"));
-            }
-            V2Request::Path { part, link, is_relayed } => serde_json::json!({
-                "msg": "PATH", "part": part.as_str(), "link": link, "relayed": is_relayed,
-            }),
-            V2Request::Relay { part, link, .. } => {
-                serde_json::json!({"msg": "RELAY", "part": part.as_str(), "link": link})
-            }
-            V2Request::Members(request) => {
-                assert!(request.limit <= crate::base::limits::MEMBER_PAGE_MAX);
-                return Some(request.encode());
-            }
-            V2Request::Presence(request) => return Some(request.encode()),
-            V2Request::Identify(identify) => return Some(identify.encode()),
-            V2Request::Member(request) => {
-                if let MemberRequest::Signal { data, .. } = &request {
-                    let longest = (std::net::Ipv6Addr::from_bits(u128::MAX), u16::MAX).into();
-                    let forwarded = identity::signal_line(
-                        MemberId(u64::MAX),
-                        longest,
-                        data,
-                        Vicinity::SameAddress,
-                    );
-                    assert!(forwarded.len() <= MESSAGE_BYTES_MAX);
-                }
-                return Some(request.encode());
-            }
-            V2Request::Access(token) => serde_json::json!({"msg": "ACCESS", "token": token.0}),
-            V2Request::Room(request) => {
-                return super::room::request_lines(request.id, &request.action).pop();
-            }
-            V2Request::Farewell(held) => return Some(super::farewell::farewell_line(held)),
-            V2Request::Basic(_) => return None,
-        };
-        Some(json.to_string())
-    });
-}
-
-/// The service's messages about keys and members survive a round trip.
+/// The service's messages survive a round trip.
 #[test]
 fn identity() {
     fuzz_port("identity", Dialect::Json, |object, _, _| {
-        let line = match (WelcomeIdentity::parse(object), MemberUpdate::parse(object)) {
-            (Some(said), _) => {
-                let node = String::new();
-                said.encode_in(&ServerMessage::Welcome { node, chain: "", resumed: false })
-            }
-            (None, Some(MemberUpdate::Key { member, answer })) => {
-                identity::key_line(member, &answer.map(|certificate| *certificate))
-            }
-            (None, Some(MemberUpdate::Peers { members, count })) => {
-                assert!(members.len() <= 9);
-                identity::peers_line(&members, count)
-            }
-            (None, Some(MemberUpdate::Signal { from, socket, data, vicinity })) => {
-                identity::signal_line(from, socket, data, vicinity)
-            }
-            (None, Some(MemberUpdate::Relay { .. }) | None) => return None,
-        };
-        String::from_utf8(line).ok().filter(|line| line.len() <= MESSAGE_BYTES_MAX)
+        let message =
+            Some(ServerMessage::decode(object)).filter(|it| *it != ServerMessage::Unknown);
+        String::from_utf8(message?.encode()).ok().filter(|line| line.len() <= MESSAGE_BYTES_MAX)
     });
 }
 

@@ -25,7 +25,7 @@
 //! Valid JSON is always parsed as JSON. Other input is parsed as leniently as by the original chain
 //! and repair servers ([`Dialect::Seed`]), which accept unquoted keys and values, trailing commas,
 //! and raw control characters in strings. In both cases the last duplicate key wins, and invalid
-//! UTF-8 becomes U+FFFD. The original EMNet used a real JSON parser, so its port accepts only JSON
+//! UTF-8 becomes U+FFFD. Protocol 2 and the EMNet port accept only JSON
 //! ([`Dialect::Json`]).
 //!
 //! # Limits
@@ -55,9 +55,9 @@ pub mod emnet;
 #[cfg(feature = "client")]
 pub mod entry_stream;
 #[cfg(feature = "client")]
-pub mod extensions;
-#[cfg(feature = "client")]
 pub mod farewell;
+#[cfg(feature = "client")]
+mod fields;
 #[cfg(feature = "client")]
 pub mod frames;
 #[cfg(test)]
@@ -66,7 +66,6 @@ mod fuzz;
 mod golden;
 #[cfg(feature = "client")]
 pub mod identity;
-#[cfg(feature = "client")]
 #[cfg(feature = "client")]
 pub mod members;
 #[cfg(feature = "client")]
@@ -96,11 +95,14 @@ pub mod signed;
 pub mod stun;
 #[cfg(feature = "client")]
 pub mod tree;
+#[cfg(feature = "client")]
 pub mod v2;
 mod version;
 
 pub use address::{AddressPolicy, Forbidden, UnknownPolicy, allow};
 pub use decoder::Decoder;
+#[cfg(feature = "test-util")]
+pub use fields::LINES_ENCODED;
 pub use object::{Dialect, Object, Value};
 
 /// A framing or syntax error.

@@ -8,7 +8,6 @@ use super::{
     WireError,
     scanner::{Scanner, Step},
 };
-use crate::base::ids::Part;
 
 /// How to treat a message that is not valid JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,9 +44,6 @@ pub enum Value {
 /// Maximum strings kept from an array; the rest are dropped.
 pub(super) const TEXTS_MAX: usize = 32;
 
-/// The largest integer that every JSON parser reads exactly (RFC 8259, 6).
-pub(super) const INTEGER_MAX: u64 = (1 << 53) - 1;
-
 impl Object {
     /// Reads a text that a [`Scanner`] found to be one message. Invalid UTF-8 becomes U+FFFD.
     pub(super) fn parse(text: &[u8], dialect: Dialect) -> Result<Self, WireError> {
@@ -82,39 +78,6 @@ impl Object {
         match self.get(key)? {
             Value::Number(number) => Some(*number),
             Value::Other | Value::Text(_) | Value::Texts(_) | Value::Truth(_) => None,
-        }
-    }
-
-    /// Returns the integer under `key`, if it is from 0 to [`INTEGER_MAX`] and therefore exact.
-    pub(super) fn integer(&self, key: &str) -> Option<u64> {
-        let number =
-            self.number(key).filter(|number| (0.0..=INTEGER_MAX as f64).contains(number))?;
-        // The cast rounds down, so it loses nothing only if the number is whole. `fract` would do,
-        // but the optimiser may call it before it checks that there is a number. That is harmless,
-        // yet users of the C library would see an uninitialised value in valgrind's reports.
-        let integer = number as u64;
-        (integer as f64 >= number).then_some(integer)
-    }
-
-    /// Returns the side that `part` names.
-    pub(super) fn part(&self) -> Option<Part> {
-        let name = self.text("part")?;
-        [Part::Head, Part::Tail].into_iter().find(|part| part.as_str() == name)
-    }
-
-    /// Returns the neighbour's socket, if this is a server's CONNECT in either protocol.
-    #[cfg(feature = "client")]
-    pub(super) fn neighbour(&self) -> Option<std::net::SocketAddr> {
-        let ip = self.text("ip").filter(|_| self.text("msg") == Some("CONNECT"))?;
-        let endpoint = crate::base::ids::Socket::parse(ip)?.endpoint();
-        Some((endpoint.ip, endpoint.port).into())
-    }
-
-    /// Returns the boolean under `key`, or `None` if the field is missing or has another type.
-    pub fn truth(&self, key: &str) -> Option<bool> {
-        match self.get(key)? {
-            Value::Truth(truth) => Some(*truth),
-            Value::Number(_) | Value::Other | Value::Text(_) | Value::Texts(_) => None,
         }
     }
 

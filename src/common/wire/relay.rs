@@ -2,93 +2,75 @@
 
 use std::net::SocketAddr;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::extensions::line;
+use super::fields::{
+    is_default,
+    text::{self, named_enum},
+};
 use crate::base::ids::{MemberId, Part};
 
-/// Where the relay is, and the credentials of both ends.
-#[derive(Serialize)]
-pub struct GrantFields {
+/// Where the relay is, and the credentials of both ends of one link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RelayGrant {
+    /// The grant repeats the `part` and the `link` of the request, or its `node`.
+    #[serde(default, skip_serializing_if = "is_default", with = "text")]
+    pub part: Option<Part>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub link: Option<u64>,
+    #[serde(default, skip_serializing_if = "is_default", with = "text")]
+    pub node: Option<MemberId>,
+    #[serde(default, with = "text::lossy")]
     pub udp: Vec<SocketAddr>,
+    #[serde(default, with = "text::lossy")]
     pub tcp: Vec<SocketAddr>,
     /// The STUN port of the built-in relay, 0 if it has none. `None` for an external relay.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub port: Option<u16>,
     pub user: String,
     pub pass: String,
     pub peeruser: String,
     pub peerpass: String,
+    #[serde(default)]
     pub ttl: u64,
     /// Set only in a shared grant. Both ends of the link get the same id if they use the same
     /// relay.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub id: Option<u32>,
     /// Only in a shared grant of the built-in relay: the neighbour's relayed address.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "is_default", with = "text")]
     pub peeraddr: Option<SocketAddr>,
-    #[serde(flatten)]
-    pub issuer: Option<GrantIssuer>,
+    /// In a cluster: the instance that issued the grant.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub instance: Option<u64>,
+    /// In a cluster: its size. A client cannot tell from its server addresses alone whether they
+    /// cover all instances.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub instances: Option<u64>,
 }
 
-/// The instance that issued a grant, and the size of its cluster. A client cannot tell from its
-/// server addresses alone whether they cover all instances.
-#[derive(Serialize)]
-pub struct GrantIssuer {
-    pub instance: u64,
-    pub instances: usize,
-}
-
-/// Why a client gets no grant.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GrantRefusal {
-    Draining,
-    Full,
-    Off,
-    Rate,
-    /// The client may not link with that member.
-    Unknown,
-}
-
-impl GrantRefusal {
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Draining => "draining",
-            Self::Full => "full",
-            Self::Off => "off",
-            Self::Rate => "rate",
-            Self::Unknown => "unknown",
-        }
+impl RelayGrant {
+    /// Returns the user name and the password of this end, and those of the other end.
+    pub fn credentials(&self) -> [[&str; 2]; 2] {
+        [[&self.user, &self.pass], [&self.peeruser, &self.peerpass]]
     }
 }
 
-/// Encodes the answer. It echoes `part` and `link`, so that the client can match it.
-pub fn answer(part: Part, link: u64, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
-    #[derive(Serialize)]
-    struct GrantLine {
-        msg: &'static str,
-        part: &'static str,
-        link: u64,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        why: Option<&'static str>,
-        #[serde(flatten)]
-        grant: Option<GrantFields>,
-    }
-    let why = grant.as_ref().err().map(|why| why.as_str());
-    line(&GrantLine { msg: "RELAY", part: part.as_str(), link, why, grant: grant.ok() })
-}
+/// A grant, or the service's reason for a refusal, which need not be a known [`GrantRefusal`].
+pub type RelayOffer<'a> = Result<Box<RelayGrant>, RefusalText<'a>>;
 
-/// Encodes the answer for a link with a member.
-pub fn member_answer(member: MemberId, grant: Result<GrantFields, GrantRefusal>) -> Vec<u8> {
-    #[derive(Serialize)]
-    #[serde(tag = "msg", rename = "RELAY")]
-    struct MemberGrantLine {
-        node: String,
-        #[serde(skip_serializing_if = "Option::is_none")]
-        why: Option<&'static str>,
-        #[serde(flatten)]
-        grant: Option<GrantFields>,
+/// The `why` of a refusal.
+#[derive(Clone, Copy, Debug)]
+pub struct RefusalText<'a>(pub &'a str);
+
+named_enum! {
+    /// Why a client gets no grant.
+    GrantRefusal {
+        Draining = "draining",
+        Full = "full",
+        Off = "off",
+        Rate = "rate",
+        /// The client may not link with that member.
+        Unknown = "unknown",
     }
-    let why = grant.as_ref().err().map(|why| why.as_str());
-    line(&MemberGrantLine { node: member.to_string(), why, grant: grant.ok() })
 }

@@ -18,7 +18,7 @@ use crate::{
     registry::{Certification, IssuerSeed, KeyBinding, Notification},
     wire::{
         certificate::{IssuerKey, MemberCertificate},
-        identity::{NoCertificate, WelcomeIdentity},
+        identity::{NoCertificate, Welcome},
         v2::ServerMessage,
     },
 };
@@ -48,10 +48,8 @@ impl Certifier {
         let (pair, member) = (self.pair(issuer), MemberId::from_raw(node.0));
         let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
-        let (node, resumed) = (member.to_string(), *is_resumed);
-        let welcome = ServerMessage::Welcome { node, chain: &chain.0, resumed };
-        let identity = WelcomeIdentity { issuer: IssuerKey(key), certificate, has_grace };
-        Some(identity.encode_in(&welcome))
+        let welcome = Welcome { grace: has_grace, ..Welcome::new(member, &chain.0, *is_resumed) };
+        Some(ServerMessage::Welcome(welcome.certified(IssuerKey(key), certificate)).encode())
     }
 
     /// Returns whether the instance may sign one more answer to KEYS.

@@ -69,8 +69,8 @@ pub(super) fn count_notification(metrics: &Metrics, news: &Notification) {
 
 /// Counts an ERROR message under its code as the wire spells it.
 pub(super) fn count_error(metrics: &Metrics, code: Code) {
-    let code = error_reason(code).to_ascii_uppercase();
-    debug_assert!(V2_ERROR_CODES.contains(&code.as_str()), "{code} must be exported at zero");
+    let code = code.as_str();
+    debug_assert!(V2_ERROR_CODES.contains(&code), "{code} must be exported at zero");
     metrics.v2_errors.with_label_values(&[code]).inc();
 }
 

@@ -7,15 +7,12 @@ use crate::{
     },
     registry::RoomNotice,
     wire::{
-        extensions,
         room::{
             BAD_ACCESS_TOKEN, REMOVED, REPLACED, ROOM_CLOSED, ROOM_FULL, done_line, removed_lines,
         },
+        v2::{Code, ServerMessage},
     },
 };
-
-/// The wire's name of [`Code::BadToken`](crate::wire::v2::Code::BadToken).
-const BAD_TOKEN: &str = "BAD_TOKEN";
 
 /// Encodes a notice. A notice that ends the session becomes an ERROR, whose code is returned too.
 pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static str>) {
@@ -27,7 +24,9 @@ pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static st
         return (removed_lines(&members), None);
     }
     let error = final_error_of(notice);
-    error.map(|(code, text)| (extensions::final_error(code, &text), Some(code))).unwrap_or_default()
+    error
+        .map(|(code, text)| (ServerMessage::final_error(code, &text).encode(), Some(code)))
+        .unwrap_or_default()
 }
 
 /// Returns the code and the text of a notice that ends the session.
@@ -52,9 +51,10 @@ pub(super) fn final_error_of(notice: &RoomNotice) -> Option<(&'static str, Strin
         RoomNotice::Displaced => {
             (REMOVED, "this node was absent, and a newcomer has taken its seat".to_owned())
         }
-        RoomNotice::TokenChanged => {
-            (BAD_TOKEN, "this room has got a new token; ask its operator for it".to_owned())
-        }
+        RoomNotice::TokenChanged => (
+            Code::BadToken.as_str(),
+            "this room has got a new token; ask its operator for it".to_owned(),
+        ),
         RoomNotice::TokenRequired => {
             (BAD_ACCESS_TOKEN, "this client needs a valid access token to return".to_owned())
         }

@@ -37,7 +37,7 @@ use crate::{
         RoomNotice,
     },
     telemetry::metrics::Metrics,
-    wire::{extensions, identity::signal_line},
+    wire::v2::ServerMessage,
 };
 
 /// Delivers effects to the sessions of one instance.
@@ -213,8 +213,9 @@ impl Outbox {
             }
             Effect::Signal(LinkSignal { part, link, data, vicinity, .. }) => {
                 self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
-                let line = extensions::signal(*part, link.0, data, *vicinity);
-                self.count_overflow(connection.send(&line, AfterSend::Stay));
+                let signal =
+                    ServerMessage::Signal { part: *part, link: link.0, data, near: *vicinity };
+                self.count_overflow(connection.send(&signal.encode(), AfterSend::Stay));
             }
             // These answer a stored CONNECT without keys, which no session here proposes.
             Effect::EncryptionRequired(_) | Effect::IdentityRequired(_) => {}
@@ -242,12 +243,10 @@ impl Outbox {
     pub(crate) fn dispatch_member_signal(&self, signal: &AddressedSignal) {
         let Some(connection) = self.connection(signal.session) else { return };
         let head = signal.socket.endpoint();
-        let line = signal_line(
-            MemberId::from_raw(signal.from.0),
-            (head.ip, head.port).into(),
-            &signal.data,
-            signal.vicinity,
-        );
+        let (node, ip) = (MemberId::from_raw(signal.from.0), (head.ip, head.port).into());
+        let line =
+            ServerMessage::MemberSignal { node, ip, data: &signal.data, near: signal.vicinity }
+                .encode();
         let is_queued = connection.queue_signal(line, &self.metrics.member_signal_backlog);
         let outcome = if is_queued { "delivered" } else { "slow_reader" };
         self.metrics.member_signals.with_label_values(&[outcome]).inc();

@@ -7,7 +7,7 @@ use ring::digest::{Context, SHA256};
 use super::Rejection;
 use crate::{
     base::{
-        ids::{ChainName, PeerId, SessionId, Source},
+        ids::{ChainName, HeadAddr, PeerId, SessionId, Source, TailAddr},
         runtime,
     },
     registry::{Command, Message, Profile, SecretHash, SignIn},
@@ -74,18 +74,19 @@ impl ClientRequest {
 /// `are_listed`, the chain must have a join policy, unless it is `own` or the default chain.
 pub(crate) fn sign_in(
     connect: Connect,
+    (head, tail): (HeadAddr, TailAddr),
     session: SessionId,
     source: Source,
     (own, are_listed): (&ChainName, bool),
 ) -> SignIn {
-    let Connect { head, tail, secret, seq, name, key, data, .. } = connect;
-    let chain = connect.chain.unwrap_or_else(|| own.clone());
+    let chain = connect.chain().unwrap_or_else(|| own.clone());
+    let Connect { secret, token, seq, name, key, data, .. } = connect;
     let is_given = chain.0.is_empty() || chain == *own;
     SignIn {
         session,
         source,
         secret: hash_of(&chain, &secret.0),
-        token: connect.token.map(|token| hash_of(&chain, &token.0)),
+        token: (!token.0.is_empty()).then(|| hash_of(&chain, &token.0)),
         needs_terms: are_listed && !is_given,
         chain,
         head,

@@ -31,7 +31,7 @@ impl ServiceClient {
         self.session.restart();
         self.identity.restart(&mut self.session.credentials);
         let relayed = self.relayed_sides();
-        let connect = self.session.connect(sockets, &relayed);
+        let connect = self.session.connect(sockets, relayed);
         let request = self.with_identify(connect);
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());

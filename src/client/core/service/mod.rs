@@ -70,7 +70,11 @@ use crate::{
     wire::{
         farewell::FarewellNews,
         presence::PresenceReply,
-        v2::client::{Beyond, Credentials, OfferedRelay, RelayRefusal},
+        relay::RelayOffer,
+        v2::{
+            ClientMessage,
+            client::{Beyond, Credentials},
+        },
     },
 };
 
@@ -156,7 +160,7 @@ pub(super) enum LinkMessage<'a> {
     },
     Relay {
         part: Part,
-        offer: Result<OfferedRelay<'a>, RelayRefusal<'a>>,
+        offer: RelayOffer<'a>,
     },
     /// `socket` is the head that the sender has announced, or a placeholder.
     MemberSignal {
@@ -167,7 +171,7 @@ pub(super) enum LinkMessage<'a> {
     },
     MemberRelay {
         member: MemberId,
-        offer: Result<OfferedRelay<'a>, RelayRefusal<'a>>,
+        offer: RelayOffer<'a>,
     },
 }
 
@@ -313,7 +317,7 @@ impl ServiceClient {
     /// Requests pages of the member list, and answers queries.
     pub(super) fn drive_members(&mut self) {
         if let Some(request) = self.members.poll_request(self.is_established(), self.now) {
-            self.send_request(request.encode());
+            self.send_request(ClientMessage::Members(request).encode());
             self.session.expect_reply(self.now);
         }
         for (id, result) in self.members.take_answers() {

@@ -100,7 +100,7 @@ impl Script {
     }
 
     fn hear(&mut self, connection: ConnectionId, text: &str) {
-        let (mut decoder, mut text) = (Decoder::new(Dialect::Seed), text.as_bytes());
+        let (mut decoder, mut text) = (Decoder::new(Dialect::Json), text.as_bytes());
         while let Some(decoded) = decoder.next(&mut text) {
             self.client().handle_received(connection, decoded.as_ref().ok());
         }

@@ -5,15 +5,17 @@
 use std::{net::SocketAddr, time::Duration};
 
 use super::{
-    LinkMessage, ServiceClient, ServiceEvent, outage::ISOLATED_PONG_TIMEOUT,
+    LinkMessage, ServiceClient, ServiceEvent, members::StatePart, outage::ISOLATED_PONG_TIMEOUT,
     round_trip::RoundTripEstimate, side::SideState,
 };
 use crate::{
     base::{
         clock::Instant,
         farewell::HeldMessage,
-        ids::{ChainName, Part, PartExt as _},
+        ids::{ChainName, MemberId, Part, PartExt as _},
+        limits::PEERS_LISTED_MAX,
         log::{debug, info},
+        room::RoomError,
         sanitise::plain,
     },
     client::{
@@ -23,14 +25,12 @@ use crate::{
     },
     wire::{
         Object,
-        farewell::{FarewellNews, farewell_line},
-        identity::{MemberUpdate, time_in_pong},
-        members::ListMessage,
-        presence::{PresenceReply, PresenceRequest},
-        room::RoomUpdate,
+        identity::Welcome,
+        presence::PresenceRequest,
+        relay::{RefusalText, RelayOffer},
         v2::{
-            Secret,
-            client::{Beyond, Credentials, IntroducedPeer, NodeRequest, ServerUpdate},
+            ClientMessage, IntroducedPeer, Secret, ServerMessage,
+            client::{Beyond, Credentials},
         },
     },
 };
@@ -125,9 +125,9 @@ impl ClientSession {
     }
 
     /// Returns the next CONNECT, which asks for a relay for the `relayed` sides.
-    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], relayed: &[&'static str]) -> String {
+    pub(super) fn connect(&mut self, sockets: [SocketAddr; 2], relayed: Vec<Part>) -> String {
         self.seq += 1;
-        NodeRequest::connect(sockets, self.seq, relayed, &self.credentials).encode()
+        self.credentials.connect(sockets, self.seq, relayed).encode()
     }
 
     /// Cancels the timers of the previous connection.
@@ -184,13 +184,13 @@ impl ServiceClient {
             return None;
         };
         self.session.pong_by = None;
-        if matches!(object.text("msg"), Some("HELLO" | "PONG")) {
+        let message = ServerMessage::decode(object);
+        if matches!(message, ServerMessage::Hello { .. } | ServerMessage::Pong { .. }) {
             let requested_at = self.session.round_trip.waiting_since();
             self.session.round_trip.handle_reply(self.now);
             if let Some(requested_at) = requested_at
                 && self.session.is_established()
-                && object.text("msg") == Some("PONG")
-                && let Some(time) = time_in_pong(object)
+                && let ServerMessage::Pong { time: Some(time) } = message
             {
                 self.emit(ServiceEvent::Pong { time, requested_at });
             }
@@ -201,30 +201,15 @@ impl ServiceClient {
                 self.emit(ServiceEvent::InstanceAlive);
             }
         }
-        match ServerUpdate::parse(object) {
-            Some(ServerUpdate::Hello { ping, servers, reflectors, .. }) => {
-                self.session.ping_interval = Duration::from_secs_f64(ping).max(PING_INTERVAL_MIN);
-                self.members.handle_hello();
-                self.resume_room();
-                self.handle_hello(parse_advertised(servers), parse_advertised(reflectors));
-            }
-            Some(update) if has_hello => return self.handle_update(update, object),
-            None if has_hello => {
-                if let Some(message) = ListMessage::parse(object) {
-                    self.members.handle_message(message, self.now);
-                } else if let Some(reply) = PresenceReply::parse(object) {
-                    self.emit(ServiceEvent::Presence(reply.ok()));
-                } else if let Some(news) = FarewellNews::parse(object) {
-                    self.emit(ServiceEvent::Farewells(news));
-                } else if object.text("msg") == Some("STATUS") {
-                    self.emit(ServiceEvent::Bye);
-                } else if let Some(update) = MemberUpdate::parse(object) {
-                    return self.handle_member_update(update);
-                } else if let Some(update) = RoomUpdate::parse(object) {
-                    self.handle_room_update(update);
-                }
-            }
-            Some(_) | None => self.handle_invalid_reply(),
+        if let ServerMessage::Hello { ping, servers, udp, .. } = &message {
+            self.session.ping_interval = PING_INTERVAL_MIN.max(*ping);
+            self.members.handle_hello();
+            self.resume_room();
+            self.handle_hello(parse_advertised(servers), parse_advertised(udp));
+        } else if has_hello {
+            return self.handle_message(message);
+        } else {
+            self.handle_invalid_reply();
         }
         None
     }
@@ -245,7 +230,7 @@ impl ServiceClient {
 
     /// Asks who is present. The session must be established.
     pub(crate) fn ask_presence(&mut self, request: PresenceRequest) {
-        self.send_request(request.encode());
+        self.send_request(ClientMessage::Presence(request).encode());
         self.session.expect_reply(self.now);
     }
 
@@ -259,57 +244,97 @@ impl ServiceClient {
         self.abort_connection(Trouble::new(text));
     }
 
-    fn handle_update<'a>(
-        &mut self,
-        update: ServerUpdate<'a>,
-        object: &Object,
-    ) -> Option<LinkMessage<'a>> {
+    /// Handles a message that follows HELLO.
+    fn handle_message<'a>(&mut self, message: ServerMessage<'a>) -> Option<LinkMessage<'a>> {
+        use ServerMessage as Message;
         let now = self.now;
-        match update {
-            ServerUpdate::Bye => self.emit(ServiceEvent::Bye),
-            ServerUpdate::Hello { .. } => {}
-            ServerUpdate::Move { servers, within } => {
-                self.learn_servers(parse_advertised(servers));
-                debug!(within, "asked to move to another instance");
-                let within = Duration::from_secs_f64(within);
-                self.session.move_at = Some(now + within.mul_f64(self.jitter()));
-            }
-            ServerUpdate::Probe => self.session.ping_at = now,
-            ServerUpdate::Wait => self.handle_progress(),
-            ServerUpdate::Error { code, field, text, retry_after } => {
+        match message {
+            Message::Hello { .. } | Message::Pong { .. } | Message::Unknown => {}
+            Message::Wait => self.handle_progress(),
+            Message::Welcome(welcome) => self.handle_welcome(welcome),
+            Message::Probe => self.session.ping_at = now,
+            Message::Move { servers, within } => self.handle_move(&servers, within),
+            Message::Status { .. } | Message::Bye { .. } => self.emit(ServiceEvent::Bye),
+            Message::Error { code, field, retry, after, text } => {
                 let [code, field, text] = [code, field, text].map(plain);
-                self.handle_error(
-                    Trouble { code, field, text },
-                    retry_after.map(Duration::from_secs_f64),
-                );
+                self.handle_error(Trouble { code, field, text }, retry.then_some(after));
             }
-            ServerUpdate::Link { part, link, peer, beyond } => {
-                let peer = peer.map(|peer| (peer_info(peer), peer.has_ice));
-                self.handle_link_update(part, link, peer, beyond);
+            Message::Connect(it) => {
+                let peer = Some((peer_info(&it), it.ice));
+                self.handle_link_update(it.part, it.link, peer, Beyond::Nodes);
             }
-            ServerUpdate::Relay { part, link, offer } if self.sides[part].link_number == link => {
-                return Some(LinkMessage::Relay { part, offer });
+            Message::None { part, link, why } => {
+                self.handle_link_update(part, link, None, Beyond::of_none(why));
             }
-            ServerUpdate::Signal { part, link, data, vicinity }
-                if self.sides[part].link_number == link =>
-            {
-                return Some(LinkMessage::Signal { part, data, vicinity });
+            Message::Suspect { part, link } if self.sides[part].link_number == link => {
+                self.emit(ServiceEvent::Suspect { part });
             }
-            ServerUpdate::Relay { .. } | ServerUpdate::Signal { .. } => {}
-            ServerUpdate::Suspect { part, link } => {
-                if self.sides[part].link_number == link {
-                    self.emit(ServiceEvent::Suspect { part });
-                } else {
-                    self.emit(ServiceEvent::FailureNearby);
-                }
+            Message::Suspect { .. } => self.emit(ServiceEvent::FailureNearby),
+            Message::Signal { part, link, data, near } => {
+                let is_current = self.sides[part].link_number == link;
+                return is_current.then_some(LinkMessage::Signal { part, data, vicinity: near });
             }
-            ServerUpdate::Welcome { id } => self.handle_welcome(&plain(id), object),
+            Message::MemberSignal { node: from, ip: socket, data, near: vicinity } => {
+                return Some(LinkMessage::MemberSignal { from, socket, data, vicinity });
+            }
+            Message::Relay(it) => return self.route_offer(it.part.zip(it.link), it.node, Ok(it)),
+            Message::RelayRefused { part, link, node, why } => {
+                return self.route_offer(part.zip(link), node, Err(RefusalText(why)));
+            }
+            Message::Member(member) => self.members.handle_member(&member),
+            Message::Left { rank, why, .. } => self.members.handle_left(rank, why),
+            Message::Members(end) => self.members.handle_end(end, now),
+            Message::MembersRefused { why } => self.members.handle_refusal(why, now),
+            Message::Presence(reply) => self.emit(ServiceEvent::Presence(Some(reply))),
+            Message::PresenceRefused { .. } => self.emit(ServiceEvent::Presence(None)),
+            Message::Farewell(news) => self.emit(ServiceEvent::Farewells(news)),
+            Message::Key { node, certificate } => self.handle_key(node, Ok(certificate)),
+            Message::KeyRefused { node, why } => self.handle_key(node, Err(why)),
+            Message::Peers { nodes: mut members, count } => {
+                members.truncate(PEERS_LISTED_MAX);
+                self.emit(ServiceEvent::Peers { members, count });
+            }
+            Message::Done { id, version, why, forbidden } => {
+                let why = forbidden.then_some(RoomError::Forbidden).or(why);
+                self.handle_done(id, why.map_or(Ok(version), Err));
+            }
+            Message::Removed { nodes } => {
+                nodes.into_iter().for_each(|member| self.emit(ServiceEvent::Removed(member)));
+            }
+            Message::State { version, data, more } => {
+                self.members.handle_state(Ok(StatePart {
+                    version,
+                    bytes: &data.0,
+                    has_more: more,
+                }));
+            }
+            Message::StateRefused { why } => self.members.handle_state(Err(why)),
         }
         None
     }
 
-    fn handle_welcome(&mut self, id: &str, welcome: &Object) {
-        let Some(certified) = self.take_certificate(welcome, id) else {
+    fn handle_move(&mut self, servers: &[String], within: Duration) {
+        self.learn_servers(parse_advertised(servers));
+        debug!(within = within.as_secs_f64(), "asked to move to another instance");
+        self.session.move_at = Some(self.now + within.mul_f64(self.jitter()));
+    }
+
+    /// Addresses the answer to RELAY to its link, unless that link has been replaced.
+    fn route_offer<'a>(
+        &self,
+        link: Option<(Part, u64)>,
+        member: Option<MemberId>,
+        offer: RelayOffer<'a>,
+    ) -> Option<LinkMessage<'a>> {
+        let Some((part, link)) = link else {
+            return Some(LinkMessage::MemberRelay { member: member?, offer });
+        };
+        (self.sides[part].link_number == link).then_some(LinkMessage::Relay { part, offer })
+    }
+
+    fn handle_welcome(&mut self, welcome: Welcome<'_>) {
+        let (id, chain) = (&*welcome.node.to_string(), welcome.chain);
+        let Some(certified) = self.take_certificate(welcome) else {
             let text = format!(
                 "{} has sent no valid certificate; if it is older than 0.7.0, its operator must \
                  upgrade it",
@@ -317,7 +342,7 @@ impl ServiceClient {
             );
             return self.abort_connection(Trouble::new(text));
         };
-        self.room_name = welcome.text("chain").and_then(ChainName::parse);
+        self.room_name = ChainName::parse(chain);
         // Naming the pool again could put this node into another room, once its own has no member.
         if let Some(room) = self.room_name.as_ref().filter(|room| room.numbered().is_some()) {
             self.session.credentials.chain = room.0.to_string();
@@ -413,7 +438,7 @@ impl ServiceClient {
         }
         if self.announced != Some(sockets) {
             self.announced = Some(sockets);
-            let connect = self.session.connect(sockets, &[]);
+            let connect = self.session.connect(sockets, Vec::new());
             let request = self.with_identify(connect);
             self.send_request(request);
         }
@@ -424,8 +449,7 @@ impl ServiceClient {
                 side.state = SideState::Joining;
                 side.next_lost_at = Some(now + LOST_INTERVAL);
                 debug!(%part, link = side.link_number, "asking for a new neighbour");
-                let request =
-                    NodeRequest::Lost { part: part.as_str(), link: side.link_number }.encode();
+                let request = ClientMessage::Lost { part, link: side.link_number }.encode();
                 self.send_request(request);
                 // The repair depends on this connection, so check it now.
                 self.session.ping_at = now;
@@ -446,7 +470,7 @@ impl ServiceClient {
             self.session.ping_at = now + self.ping_interval();
             self.session.expect_reply(now);
             self.session.round_trip.handle_request(now);
-            self.send_request(NodeRequest::Ping.encode());
+            self.send_request(ClientMessage::Ping.encode());
         }
     }
 
@@ -467,12 +491,11 @@ impl ServiceClient {
 
     pub(crate) fn send_link_request(&mut self, part: Part, request: &LinkRequest) {
         let link = self.sides[part].link_number;
-        let part = part.as_str();
         let request = match request {
-            LinkRequest::Signal(data) => NodeRequest::Signal { part, link, data },
-            LinkRequest::Relay => NodeRequest::Relay { part, link, shared: true },
+            LinkRequest::Signal(data) => ClientMessage::Signal { part, link, data: data.clone() },
+            LinkRequest::Relay => ClientMessage::Relay { part, link, shared: true },
             LinkRequest::Path(path) => {
-                NodeRequest::Path { part, link, relayed: *path == LinkPath::Relayed }
+                ClientMessage::Path { part, link, relayed: *path == LinkPath::Relayed }
             }
         };
         self.send_request(request.encode());
@@ -481,9 +504,9 @@ impl ServiceClient {
     /// Sends the node's last requests, which [`ServiceEvent::Bye`] answers.
     pub(crate) fn say_goodbye(&mut self, is_leaving: bool, held: Vec<HeldMessage>) {
         // FAREWELL has no answer of its own, but the answer to the next request follows its commit.
-        let last = if is_leaving { NodeRequest::Leave } else { NodeRequest::Status };
-        let farewell = if held.is_empty() { String::new() } else { farewell_line(held) };
-        self.send_request(farewell + &last.encode());
+        let last = if is_leaving { ClientMessage::Leave } else { ClientMessage::Status };
+        let farewell = (!held.is_empty()).then(|| ClientMessage::Farewell { held }.encode());
+        self.send_request(farewell.unwrap_or_default() + &last.encode());
     }
 }
 
@@ -494,13 +517,14 @@ fn parse_advertised(addresses: &[String]) -> Vec<HostPort> {
 }
 
 /// Sanitises the fields that applications print. `data` is opaque, and passed on unchanged.
-fn peer_info(IntroducedPeer { socket, id, name, key, data, .. }: IntroducedPeer<'_>) -> PeerInfo {
+fn peer_info(peer: &IntroducedPeer<'_>) -> PeerInfo {
+    let endpoint = peer.ip.endpoint();
     PeerInfo {
-        socket,
-        id: plain(id),
-        name: plain(name),
-        data: data.into(),
-        key: Secret(key.into()),
+        socket: (endpoint.ip, endpoint.port).into(),
+        id: peer.peer.map_or_default(|id| id.to_string()),
+        name: plain(peer.name),
+        data: peer.data.into(),
+        key: Secret(peer.key.into()),
     }
 }
 
@@ -517,9 +541,11 @@ mod tests {
 
     #[test]
     fn a_name_is_sanitised_and_data_is_not() {
-        let (socket, name) = ("192.0.2.9:7".parse().unwrap(), "\u{1b}[31mbob");
-        let (id, key, data) = ("n5", "k", "a\nb");
-        let peer = peer_info(IntroducedPeer { socket, id, name, key, data, has_ice: false });
+        let text = r#"{"msg":"CONNECT","part":"tail","ip":"192.0.2.9:7","link":1,"peer":"n5",
+            "name":"\u001b[31mbob","key":"k","data":"a\nb"}"#;
+        let object = serde_json::from_str(text).unwrap();
+        let ServerMessage::Connect(peer) = ServerMessage::decode(&object) else { panic!() };
+        let peer = peer_info(&peer);
         assert_eq!(peer.to_string(), "\u{fffd}[31mbob (192.0.2.9:7)");
         assert_eq!((&peer.id[..], &peer.key.0[..], &peer.data[..]), ("n5", "k", "a\nb"));
     }

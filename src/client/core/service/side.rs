@@ -131,8 +131,8 @@ impl ServiceClient {
     }
 
     /// Returns the names of the sides whose links are relayed.
-    pub(super) fn relayed_sides(&self) -> Vec<&'static str> {
+    pub(super) fn relayed_sides(&self) -> Vec<Part> {
         let is_relayed = |part: &Part| self.sides[*part].path == Some(LinkPath::Relayed);
-        Part::BOTH.into_iter().filter(is_relayed).map(Part::as_str).collect()
+        Part::BOTH.into_iter().filter(is_relayed).collect()
     }
 }

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     base::ids::MemberIdExt as _,
     client::LinkPath::{self, Direct, Relayed},
-    wire::identity::signal_line,
+    wire::v2::ServerMessage,
 };
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -88,7 +88,9 @@ impl Testbed {
     /// Delivers a signal as the service would.
     fn signal(&mut self, node: usize, from: MemberId, socket: SocketAddr, data: &str) {
         let connection = self.nodes[node].service.connection().unwrap();
-        let line = signal_line(from, socket, data, Default::default());
+        let line =
+            ServerMessage::MemberSignal { node: from, ip: socket, data, near: <_>::default() }
+                .encode();
         self.give(node, received((node, connection), &line).1);
     }
 }

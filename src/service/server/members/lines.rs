@@ -9,13 +9,15 @@ use std::collections::BTreeMap;
 
 use crate::{
     base::{
+        ids::{MemberId, MemberIdExt as _},
         limits::MEMBER_DEPARTURES_MAX,
         room::{RoomError, StateBytes},
     },
     registry::{Account, MemberFacts, Registry, Serial},
     wire::{
-        members::{ListMessage, PageEnd},
+        members::{ListedMember, PageEnd},
         room::{state_line, state_parts},
+        v2::ServerMessage,
     },
 };
 
@@ -85,15 +87,18 @@ impl LineCache {
         let attributes = registry.attributes_of(account.client);
         let changed = attributes.filter(|_| current).and_then(|it| it.data.as_deref());
         let data = changed.unwrap_or(&account.profile.data);
-        let message = ListMessage::Member {
-            node: account.client.0,
+        let grants = attributes.map(|it| it.grants).unwrap_or_default();
+        let message = ListedMember {
+            node: MemberId::from_raw(account.client.0),
             rank: rank.0,
             name: &account.profile.name,
             data,
-            key: account.keys.as_ref().map(|bound| bound.keys.signing),
+            signing: account.keys.as_ref().map(|bound| bound.keys.signing),
             user: attributes.and_then(|it| it.user.as_deref()),
-            grants: attributes.map(|it| it.grants).unwrap_or_default(),
-            is_away: account.is_away(),
+            moderate: grants.moderate,
+            exclusive: grants.exclusive,
+            write: grants.write,
+            away: account.is_away(),
         };
         let key = LineKey { rank, has_changed_data: changed.is_some() };
         match self.members.get(&key).filter(|(facts, _)| message_of(rank, facts) == message) {
@@ -109,10 +114,10 @@ impl LineCache {
 
     pub(super) fn member(&mut self, key: LineKey) -> &[u8] {
         let (facts, line) = self.members.get_mut(&key).expect("`refresh` has inserted it");
-        line.get_or_insert_with(|| message_of(key.rank, facts).encode())
+        line.get_or_insert_with(|| ServerMessage::Member(message_of(key.rank, facts)).encode())
     }
 
-    pub(super) fn departure(&mut self, position: u64, message: ListMessage<'_>) -> &[u8] {
+    pub(super) fn departure(&mut self, position: u64, message: &ServerMessage<'_>) -> &[u8] {
         self.departures.entry(position).or_insert_with(|| message.encode())
     }
 
@@ -126,19 +131,21 @@ impl LineCache {
 
     pub(super) fn end(&mut self, end: PageEnd) -> &[u8] {
         self.end.take_if(|(cached, _)| *cached != end);
-        &self.end.get_or_insert_with(|| (end, ListMessage::End(end).encode())).1
+        &self.end.get_or_insert_with(|| (end, ServerMessage::Members(end).encode())).1
     }
 }
 
-fn message_of(rank: Serial, facts: &MemberFacts) -> ListMessage<'_> {
-    ListMessage::Member {
-        node: facts.client.0,
+fn message_of(rank: Serial, facts: &MemberFacts) -> ListedMember<'_> {
+    ListedMember {
+        node: MemberId::from_raw(facts.client.0),
         rank: rank.0,
         name: &facts.name,
         data: &facts.data,
-        key: facts.key,
+        signing: facts.key,
         user: facts.user.as_deref(),
-        grants: facts.grants,
-        is_away: facts.is_away,
+        moderate: facts.grants.moderate,
+        exclusive: facts.grants.exclusive,
+        write: facts.grants.write,
+        away: facts.is_away,
     }
 }

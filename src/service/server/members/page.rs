@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::{ChainName, SessionId, Timestamp},
+        ids::{ChainName, MemberId, MemberIdExt as _, SessionId, Timestamp},
         limits::{MEMBER_PAGE_BYTES_MAX, MEMBER_SHORT_PAGE_MAX, UNSENT_BYTES_MAX},
         mutex,
         room::RoomError,
@@ -26,7 +26,10 @@ use crate::{
     registry::{Account, Registry, Serial},
     server::{connection::Connection, rooms::RoomService},
     telemetry::metrics::Metrics,
-    wire::members::{ListMessage, PageEnd, PageRefusal, PageRequest},
+    wire::{
+        members::{PageEnd, PageRefusal, PageRequest},
+        v2::ServerMessage,
+    },
 };
 
 /// The instance's rate limit (interval and burst) for pages of more than `MEMBER_SHORT_PAGE_MAX`
@@ -166,7 +169,7 @@ impl ListCursor {
         feed: &ListFeed,
     ) -> Self {
         let (generation, position) = (feed.generation, feed.count);
-        let end = PageEnd { next: 0, has_more: true, host: None };
+        let end = PageEnd { next: 0, has_more: true, host: None, epoch: None };
         Self { recipient, client, request, generation, position, end, version: None }
     }
 
@@ -190,7 +193,7 @@ impl ListCursor {
 
     fn begin_page(&self, from: u64, is_pushed: bool) -> PageProgress {
         PageProgress {
-            end: PageEnd { next: from, has_more: true, host: None },
+            end: PageEnd { next: from, has_more: true, host: None, epoch: None },
             request: self.request,
             is_pushed,
             listed: 0,
@@ -285,8 +288,9 @@ impl ListCursor {
                 // pushed page may have listed more members while the request was in flight.
                 _ if rank.0 >= page.end.next.max(self.end.next) => {}
                 Some((client, why)) => {
-                    let left = ListMessage::Left { node: client.0, rank: rank.0, why: Some(why) };
-                    chunk.extend_from_slice(lines.departure(self.position, left));
+                    let node = MemberId::from_raw(client.0);
+                    let left = ServerMessage::Left { node, rank: rank.0, why: Some(why) };
+                    chunk.extend_from_slice(lines.departure(self.position, &left));
                 }
                 None => page.updated.extend(page.request.current.then_some(rank)),
             }
@@ -317,7 +321,9 @@ impl PageProgress {
         lines: &mut LineCache,
         mut bytes: usize,
     ) -> ChunkContent {
-        self.end.host = registry.host_of(chain).map(|(client, epoch)| (client.0, epoch));
+        let host =
+            registry.host_of(chain).map(|(client, epoch)| (MemberId::from_raw(client.0), epoch));
+        (self.end.host, self.end.epoch) = host.unzip();
         let mut select = |member: (Serial, &Account)| {
             (bytes < CHUNK_BYTES).then(|| {
                 let (key, length) = lines.refresh(registry, member, self.request.current);

@@ -19,7 +19,7 @@ use crate::{
         connection::{Connection, tests::FakeSocket},
         requests::hash_of,
     },
-    wire::members::LINES_ENCODED,
+    wire::LINES_ENCODED,
 };
 
 const LARGE: u16 = 4 * FAN_OUT_BATCH as u16;

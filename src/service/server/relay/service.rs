@@ -35,7 +35,7 @@ use crate::{
     },
     server::members::RegistryReader,
     telemetry::metrics::Metrics,
-    wire::relay::{GrantFields, GrantRefusal},
+    wire::relay::{GrantRefusal, RelayGrant},
 };
 
 /// How often allocations expire and the host's addresses are listed again.
@@ -194,7 +194,7 @@ impl RelayService {
         link_end: Option<&SharedEnd>,
         asker: Option<MemberId>,
         is_draining: bool,
-    ) -> Result<GrantFields, GrantRefusal> {
+    ) -> Result<RelayGrant, GrantRefusal> {
         let options = self.options.borrow();
         let (configured, ttl) = (&options.addresses, options.credential_ttl);
         let kind = link_end.map_or(GrantKind::Neighbours, |end| end.kind);
@@ -230,7 +230,7 @@ impl RelayService {
             true => (second, first, addresses[0]),
             false => (first, second, addresses[1]),
         };
-        Ok(GrantFields {
+        Ok(RelayGrant {
             udp,
             tcp,
             port,
@@ -241,7 +241,7 @@ impl RelayService {
             ttl: ttl.as_secs(),
             id: link_end.map(|_| grant as u32),
             peeraddr: link_end.and(port).map(|_| peer_address),
-            issuer: None,
+            ..RelayGrant::default()
         })
     }
 }

@@ -10,7 +10,10 @@ use crate::{
         keys::{MemberKey, MemberKeyExt as _, PublicKeys},
     },
     registry::{CloseReason, Notification, Policy, Proposal, Registry, Serial, SignIn},
-    wire::identity::{Identify, ProofSubject},
+    wire::{
+        identity::{Identify, ProofSubject},
+        v2::ClientMessage,
+    },
 };
 
 const SECRET: &str = "0123456789012345678901";
@@ -35,7 +38,7 @@ fn sign_in_with(fields: &Value) -> String {
     let sign = |bytes: &[u8]| pair.sign(bytes).as_ref().try_into().unwrap();
     let mut identify = Identify::new(PublicKeys { signing, nonce: 1 }, true, subject, sign);
     identify.wants_progress = false;
-    format!("{connect}\n{}", identify.encode())
+    format!("{connect}\n{}", ClientMessage::Identify(Box::new(identify)).encode())
 }
 
 /// Returns the next command, which must be a protocol 2 CONNECT.

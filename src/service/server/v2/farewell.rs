@@ -5,7 +5,7 @@ use crate::{
     base::farewell::HeldMessage,
     registry::{Command, Farewell},
     server::session::{Next, Session},
-    wire::farewell::FarewellNews,
+    wire::{farewell::FarewellNews, v2::ServerMessage},
 };
 
 impl Session {
@@ -33,6 +33,6 @@ impl Session {
         if held.is_empty() && forgotten.is_none() {
             return Next::Continue;
         }
-        self.send(FarewellNews { held, forgotten }.encode().as_bytes()).await
+        self.send_message(&ServerMessage::Farewell(FarewellNews { held, forgotten })).await
     }
 }

@@ -43,7 +43,7 @@ impl Session {
         }
         self.count_identify("proven");
         held.keys = Some(BoundKeys {
-            keys: identify.keys,
+            keys: identify.keys(),
             has_direct_links: identify.has_direct_links,
             grace_ms: identify.grace_ms,
         });

@@ -13,18 +13,15 @@ use crate::{
     },
     registry::{KeyBinding, Serial},
     server::session::{Next, Session},
-    wire::identity::{MemberRequest, key_line, peers_line},
+    wire::v2::ServerMessage,
 };
 
 /// The answers to KEYS in one write. They take a quarter of the send buffer.
 const KEYS_PER_WRITE: usize = 8;
 
 impl Session {
-    pub(super) async fn handle_member_request(
-        &self,
-        request: MemberRequest,
-        state: &mut V2Session,
-    ) -> Next {
+    /// Returns whether a request about members is within its rate limit.
+    pub(super) fn admit_member_request(&self, state: &mut V2Session) -> bool {
         let (limits, now) = (state.member_limits(), clock::now());
         let is_admitted = limits.requests.take(MEMBER_REQUEST_RATE, now);
         let outcome = if is_admitted { "accepted" } else { "rate" };
@@ -33,30 +30,34 @@ impl Session {
             // Only excess requests count as ordinary messages. That throttles a flood, and never
             // delays the PINGs of a client that keeps to the limit.
             state.charge_message();
-            return Next::Continue;
         }
-        match request {
-            MemberRequest::Keys(members) => self.answer_keys(&members, limits).await,
-            MemberRequest::Peers => self.answer_peers(limits).await,
-            MemberRequest::Relay(member) => self.send_member_grant(member, limits).await,
-            MemberRequest::Signal { to, data } => {
-                let (router, session) = (self.server.signals.as_ref(), self.session());
-                let outcome = if !limits.admit_signal(to, now) {
-                    "rate"
-                } else if router
-                    .is_some_and(|it| it.forward_to_member(session, Serial(to.number()), data))
-                {
-                    "accepted"
-                } else {
-                    "unknown"
-                };
-                self.server.metrics.member_signals.with_label_values(&[outcome]).inc();
-                Next::Continue
-            }
-        }
+        is_admitted
     }
 
-    async fn answer_keys(&self, members: &[MemberId], limits: &mut MemberLimits) -> Next {
+    pub(super) fn forward_to_member(
+        &self,
+        to: MemberId,
+        data: String,
+        limits: &mut MemberLimits,
+    ) -> Next {
+        let (router, session) = (self.server.signals.as_ref(), self.session());
+        let outcome = if !limits.admit_signal(to, clock::now()) {
+            "rate"
+        } else if router.is_some_and(|it| it.forward_to_member(session, Serial(to.number()), data))
+        {
+            "accepted"
+        } else {
+            "unknown"
+        };
+        self.server.metrics.member_signals.with_label_values(&[outcome]).inc();
+        Next::Continue
+    }
+
+    pub(super) async fn answer_keys(
+        &self,
+        members: &[MemberId],
+        limits: &mut MemberLimits,
+    ) -> Next {
         let count = |outcome| self.server.metrics.key_lookups.with_label_values(&[outcome]);
         // Certificates carry the time of the last entry, because an election can set the estimated
         // current time back. Replaced keys could then have a newer certificate than current keys.
@@ -84,7 +85,11 @@ impl Session {
                 }
                 let answer = certifier.answer((issuer, &chain, at), member, found);
                 count(answer.as_ref().map_or_else(|why| why.as_str(), |_| "certified")).inc();
-                lines.extend(key_line(member, &answer));
+                let message = match answer {
+                    Ok(certificate) => ServerMessage::Key { node: member, certificate },
+                    Err(why) => ServerMessage::KeyRefused { node: member, why },
+                };
+                lines.extend(message.encode());
             }
             if !lines.is_empty() && !matches!(self.send(&lines).await, Next::Continue) {
                 return Next::Lost;
@@ -93,7 +98,7 @@ impl Session {
         Next::Continue
     }
 
-    async fn answer_peers(&self, limits: &mut MemberLimits) -> Next {
+    pub(super) async fn answer_peers(&self, limits: &mut MemberLimits) -> Next {
         let count = |outcome| self.server.metrics.peer_samples.with_label_values(&[outcome]).inc();
         if !limits.peers.take(PEERS_RATE, clock::now()) {
             count("rate");
@@ -114,7 +119,7 @@ impl Session {
         // Hide the count too. Nodes that know that their room is small form a mesh, in which they
         // tell each other about all members.
         let (peers, members) = if is_listed { sample } else { (Vec::new(), 0) };
-        let peers: Vec<_> = peers.into_iter().map(|peer| MemberId::from_raw(peer.0)).collect();
-        self.send(&peers_line(&peers, members)).await
+        let nodes = peers.into_iter().map(|peer| MemberId::from_raw(peer.0)).collect();
+        self.send_message(&ServerMessage::Peers { nodes, count: members }).await
     }
 }

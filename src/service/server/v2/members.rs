@@ -8,7 +8,10 @@ use crate::{
         members::{PageRecipient, PageStop, SessionPage, Subscription},
         session::{Next, Session},
     },
-    wire::members::{ListMessage, PageRefusal, PageRequest},
+    wire::{
+        members::{PageRefusal, PageRequest},
+        v2::ServerMessage,
+    },
 };
 
 impl Session {
@@ -72,6 +75,6 @@ impl Session {
     async fn refuse_page(&self, why: PageRefusal, state: &mut V2Session) -> Next {
         state.subscription = None;
         self.server.metrics.member_pages.with_label_values(&[why.as_str()]).inc();
-        self.send(&ListMessage::Refused(why).encode()).await
+        self.send_message(&ServerMessage::MembersRefused { why }).await
     }
 }

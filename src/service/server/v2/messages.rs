@@ -1,9 +1,15 @@
 //! Translates the registry's notifications, refusals and close reasons into protocol 2 messages.
 
 use crate::{
-    base::runtime,
-    registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal, Serial},
-    wire::v2::{Code, ErrorReply, ServerMessage},
+    base::{
+        ids::{MemberId, MemberIdExt as _},
+        runtime,
+    },
+    registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal},
+    wire::{
+        identity::Welcome,
+        v2::{Code, ErrorReply, IntroducedPeer, ServerMessage},
+    },
 };
 
 /// Returns an unguessable id. It has only digits, like the ids of legacy clients.
@@ -80,16 +86,11 @@ fn taken_over() -> ErrorReply {
     error_reply(Code::TakenOver, Some("seq"), text)
 }
 
-/// Returns the node name that other clients see.
-fn name_of(Serial(client): Serial) -> String {
-    format!("n{client}")
-}
-
 /// Encodes a notification as one line.
 pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
     let message = match notification {
         Notification::Alone { part, link, why } => {
-            ServerMessage::None { part: part.as_str(), link: link.0, why: why.as_str() }
+            ServerMessage::None { part: *part, link: link.0, why: why.as_str() }
         }
         Notification::Partner(partner) => return encode_partner(partner),
         Notification::Status(chain) => ServerMessage::Status {
@@ -99,11 +100,10 @@ pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
             cut_off: chain.cut_off,
         },
         Notification::Suspect { part, link } => {
-            ServerMessage::Suspect { part: part.as_str(), link: link.0 }
+            ServerMessage::Suspect { part: *part, link: link.0 }
         }
         Notification::Welcome { node, chain, is_resumed } => {
-            let node = name_of(*node);
-            ServerMessage::Welcome { node, chain: &chain.0, resumed: *is_resumed }
+            ServerMessage::Welcome(Welcome::new(MemberId::from_raw(node.0), &chain.0, *is_resumed))
         }
     };
     message.encode()
@@ -112,19 +112,19 @@ pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
 fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) -> Vec<u8> {
     let of_none = Profile::default();
     let profile = peer.as_ref().map_or(&of_none, |(_, profile)| profile);
-    let message = ServerMessage::Connect {
-        part: part.as_str(),
-        ip: ip.to_string(),
+    let message = IntroducedPeer {
+        part: *part,
+        ip: ip.clone(),
         link: link.0,
         why: match by {
             LinkedBy::Join => "join",
             LinkedBy::Again | LinkedBy::Gather | LinkedBy::Repair => "repair",
         },
-        peer: peer.as_ref().map(|(serial, _)| name_of(*serial)),
+        peer: peer.as_ref().map(|(serial, _)| MemberId::from_raw(serial.0)),
         name: &profile.name,
         key: &profile.key,
         data: &profile.data,
         ice: profile.has_ice,
     };
-    message.encode()
+    ServerMessage::Connect(message).encode()
 }

@@ -30,7 +30,7 @@ use tokio::{
 pub(super) use messages::encode;
 
 use messages::{displaced, error_reply, new_id, not_ready, refused, released};
-use state::V2Session;
+use state::{Capabilities, RequestLimit, V2Session};
 
 use super::{
     Phase, Protocol, Rejection,
@@ -43,9 +43,10 @@ use super::{
 use crate::{
     base::{
         clock,
-        ids::{Part, Source},
+        ids::Source,
         limits::{JUNK_BYTES_MAX, MOVE_WITHIN, SESSION_READY_TIMEOUT},
         log,
+        room::{Expulsion, MemberAction},
     },
     net::directory::Route,
     registry::{
@@ -54,9 +55,10 @@ use crate::{
     wire::{
         Object, WireError,
         decoder::WireEvent,
-        extensions::{self, Capabilities, V2Request},
-        identity::encode_pong,
-        v2::{ClientMessage, Code, Connect, ErrorReply, ServerMessage},
+        v2::{
+            self, CHAIN_DROPPED, ClientMessage, Code, Connect, ErrorReply, ServerMessage,
+            capability,
+        },
     },
 };
 
@@ -194,11 +196,9 @@ impl Session {
     }
 
     /// Parses a request, and counts it if it is invalid.
-    fn parse(&self, found: Result<Object, WireError>) -> Result<V2Request, ErrorReply> {
+    fn parse(&self, found: Result<Object, WireError>) -> Result<ClientMessage, ErrorReply> {
         let object = found.inspect_err(|error| self.reject(Rejection::Wire(*error)))?;
-        let policy = self.server.options.borrow().address_policy;
-        V2Request::parse(&object, policy, self.permit.from())
-            .inspect_err(|error| self.reject(Rejection::V2(error.code)))
+        ClientMessage::decode(&object).inspect_err(|error| self.reject(Rejection::V2(error.code)))
     }
 
     async fn next_event(&self, state: &mut V2Session) -> V2Event {
@@ -283,7 +283,7 @@ impl Session {
             SessionCommand::Release(CloseReason::Left) => {
                 // The registry has forgotten the session, so its end needs no entry.
                 state.is_known = !state.connects.is_empty();
-                let bye = ServerMessage::Bye { id: new_id() }.encode();
+                let bye = ServerMessage::Bye { id: &new_id() }.encode();
                 if self.connection.send_last(&bye) { Next::Close } else { Next::Lost }
             }
             // No rejection: the client has resumed on another connection.
@@ -292,7 +292,7 @@ impl Session {
             }
             SessionCommand::Release(CloseReason::Expired) => {
                 let text = "an operator has dropped this chain";
-                self.send_final_error(extensions::CHAIN_DROPPED, text).await
+                self.send_final_error(CHAIN_DROPPED, text).await
             }
             SessionCommand::Release(why) => self.reject_with(released(why)).await,
             // The error is sent only if the socket accepts it without blocking.
@@ -311,7 +311,7 @@ impl Session {
             SessionCommand::Sent(AfterSend::Confirm) if !state.is_probed => {
                 state.is_probed = true;
                 self.server.metrics.v2_probes.inc();
-                self.send(extensions::PROBE).await
+                self.send_message(&ServerMessage::Probe).await
             }
             SessionCommand::Sent(AfterSend::Confirm) => {
                 self.handle_command(SessionCommand::Sent(AfterSend::Stay)).await
@@ -332,85 +332,102 @@ impl Session {
         state.junk_bytes = 0;
         state.has_read_welcome = state.is_welcomed;
         let request = self.parse(found);
-        if !matches!(
-            request,
-            Ok(V2Request::Signal { .. } | V2Request::Member(_) | V2Request::Room(_))
-        ) {
+        let limit = request.as_ref().map_or(RequestLimit::Session, RequestLimit::of);
+        if limit == RequestLimit::Session {
             state.charge_message();
         }
         // Without a quorum no request can be answered, so redirect the client. Requests about
         // members get no MOVE: they are frequent, and each MOVE would postpone the client's move.
-        if state.is_known
-            && self.registration.is_unavailable()
-            && !matches!(request, Ok(V2Request::Member(_)))
-        {
+        if state.is_known && self.registration.is_unavailable() && limit != RequestLimit::Members {
             state.is_sent_away = true;
             if !matches!(self.send_move(MOVE_WITHIN).await, Next::Continue) {
                 return Next::Lost;
             }
         }
-        self.handle_request(request, state).await
-    }
-
-    async fn handle_request(
-        &mut self,
-        request: Result<V2Request, ErrorReply>,
-        state: &mut V2Session,
-    ) -> Next {
-        let session = self.session();
-        let command = match request {
-            Err(error) => return self.send_error(error).await,
-            Ok(V2Request::Connect(connect, capabilities, relayed)) => {
-                return self.handle_connect(*connect, capabilities, &relayed, state).await;
-            }
-            Ok(V2Request::Identify(identify)) => {
-                return self.handle_identify(&identify, state).await;
-            }
-            Ok(V2Request::Access(token)) => return self.handle_access(token, state).await,
-            Ok(V2Request::Basic(ClientMessage::Ping)) => return self.handle_ping(state).await,
-            Ok(V2Request::Basic(ClientMessage::Connect(_) | ClientMessage::Unknown)) => {
-                return Next::Continue;
-            }
+        match request {
+            Err(error) => self.send_error(error).await,
+            Ok(ClientMessage::Connect(connect)) => self.handle_connect(*connect, state).await,
+            Ok(ClientMessage::Identify(identify)) => self.handle_identify(&identify, state).await,
+            Ok(ClientMessage::Access { token }) => self.handle_access(token, state).await,
+            Ok(ClientMessage::Ping) => self.handle_ping(state).await,
+            Ok(ClientMessage::Unknown) => Next::Continue,
             Ok(_) if !state.is_known => {
                 let text = "say CONNECT first: the service must know which client this is";
-                return self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await;
+                self.reject_with(error_reply(Code::BadMessage, Some("msg"), text)).await
             }
-            Ok(V2Request::Basic(ClientMessage::Leave)) => {
+            Ok(_) if limit == RequestLimit::Members && !self.admit_member_request(state) => {
+                Next::Continue
+            }
+            Ok(request) => self.handle_request(request, state).await,
+        }
+    }
+
+    /// Handles a request that needs an earlier CONNECT.
+    async fn handle_request(&mut self, request: ClientMessage, state: &mut V2Session) -> Next {
+        use ClientMessage as Request;
+        let session = self.session();
+        let command = match request {
+            Request::Connect(_)
+            | Request::Identify(_)
+            | Request::Access { .. }
+            | Request::Ping
+            | Request::Preflight { .. }
+            | Request::Unknown => return Next::Continue,
+            Request::Status => Command::Count { session },
+            Request::Leave => {
                 self.server.metrics.v2_leaves.inc();
                 Command::Leave { session }
             }
-            Ok(V2Request::Basic(ClientMessage::Lost { part, link })) => {
+            Request::Farewell { held } => return self.handle_farewell(held, state).await,
+            Request::Lost { part, link } => {
                 self.server.metrics.v2_lost.inc();
                 Command::Lose { session, part, link: Serial(link) }
             }
-            Ok(V2Request::Basic(ClientMessage::Status)) => Command::Count { session },
-            Ok(V2Request::Members(request)) => return self.answer_members(request, state).await,
-            Ok(V2Request::Member(it)) => return self.handle_member_request(it, state).await,
-            Ok(V2Request::Room(it)) => return self.handle_room_request(it, state).await,
-            Ok(V2Request::Presence(request)) => return self.answer_presence(request, state).await,
-            Ok(V2Request::Farewell(held)) => return self.handle_farewell(held, state).await,
-            Ok(V2Request::Relay { part, link, is_shared }) => {
-                return self.send_grant((part, link), is_shared, state).await;
-            }
-            Ok(V2Request::Signal { part, link, data }) => {
+            Request::Signal { part, link, data } => {
                 let signal = LinkSignal::new(session, part, Serial(link), data);
                 return self.handle_signal(signal, state).await;
             }
-            Ok(V2Request::Path { part, link, is_relayed }) => {
-                let path = if is_relayed { "relayed" } else { "direct" };
+            Request::Path { part, link, relayed } => {
+                let path = if relayed { "relayed" } else { "direct" };
                 self.server.metrics.v2_paths.with_label_values(&[path]).inc();
-                Command::ReportPath(PathReport::new(session, part, Serial(link), is_relayed))
+                Command::ReportPath(PathReport::new(session, part, Serial(link), relayed))
+            }
+            Request::Relay { part, link, shared } => {
+                return self.send_grant((part, link), shared, state).await;
+            }
+            Request::Members(request) => return self.answer_members(request, state).await,
+            Request::Presence(request) => return self.answer_presence(request, state).await,
+            Request::Keys { nodes } => {
+                return self.answer_keys(&nodes, state.member_limits()).await;
+            }
+            Request::Peers => return self.answer_peers(state.member_limits()).await,
+            Request::MemberSignal { node, data } => {
+                return self.forward_to_member(node, data, state.member_limits());
+            }
+            Request::MemberRelay { node } => {
+                return self.send_member_grant(node, state.member_limits()).await;
+            }
+            Request::SetData { id, data } => {
+                return self.change_room(id, MemberAction::SetData(data), false, state).await;
+            }
+            Request::SetState { id, epoch, version, data, more } => {
+                let action = MemberAction::SetState { epoch, version, data };
+                return self.change_room(id, action, more, state).await;
+            }
+            Request::Remove { id, node, reason, ban } => {
+                let order = Expulsion::new(node.number(), reason, ban.saturating_mul(1000));
+                return self.change_room(id, MemberAction::Remove(order), false, state).await;
+            }
+            Request::Close { id, closed } => {
+                return self.change_room(id, MemberAction::SetClosed(closed), false, state).await;
             }
         };
         self.submit_with_timeout(state.after_connect(command)).await
     }
 
     async fn handle_ping(&self, state: &mut V2Session) -> Next {
-        let time = state.is_welcomed.then(|| self.server.read_replica(|_, now| Some(now)));
-        let sent = match time.flatten() {
-            Some(now) => self.send(&encode_pong(now.0)).await,
-            None => self.send_message(&ServerMessage::Pong).await,
-        };
+        let time = state.is_welcomed.then(|| self.server.read_replica(|_, now| Some(now.0)));
+        let sent = self.send_message(&ServerMessage::Pong { time: time.flatten() }).await;
         if !matches!(sent, Next::Continue)
             || !matches!(self.send_new_farewells(state).await, Next::Continue)
         {
@@ -424,13 +441,12 @@ impl Session {
         self.submit_with_timeout(state.after_connect(answer)).await
     }
 
-    async fn handle_connect(
-        &mut self,
-        connect: Connect,
-        capabilities: Capabilities,
-        relayed: &[Part],
-        state: &mut V2Session,
-    ) -> Next {
+    async fn handle_connect(&mut self, mut connect: Connect, state: &mut V2Session) -> Next {
+        let policy = self.server.options.borrow().address_policy;
+        let sockets = match connect.sockets(policy, self.permit.from()) {
+            Ok(sockets) => sockets,
+            Err(error) => return self.reject_with(error).await,
+        };
         if self.protocol == Protocol::Repair {
             let text = "this is the repair server; say CONNECT to the chain server (-chain-addr), \
                         usually one port above";
@@ -438,11 +454,16 @@ impl Session {
         }
         let (session, source) = (self.session(), Source::of(self.permit.from()));
         let is_listed = self.server.options.borrow().chains_listed;
-        let is_unverified = connect.head.0.is_placeholder() || connect.tail.0.is_placeholder();
+        let is_unverified = sockets.0.0.is_placeholder() || sockets.1.0.is_placeholder();
         let own = (&self.server.chain, is_listed);
-        let signed = (connect.chain.clone().unwrap_or_default(), connect.secret.clone());
-        let request = sign_in(connect, session, source, own);
-        if !matches!(self.send_resumed_grants(&request, relayed, state).await, Next::Continue) {
+        let signed = (connect.chain().unwrap_or_default(), connect.secret.clone());
+        let capabilities = Capabilities {
+            probe: connect.has(capability::PROBE),
+            access: connect.has(capability::ACCESS),
+        };
+        let relayed = std::mem::take(&mut connect.relay);
+        let request = sign_in(connect, sockets, session, source, own);
+        if !matches!(self.send_resumed_grants(&request, &relayed, state).await, Next::Continue) {
             return Next::Lost;
         }
         if self.registration.is_unavailable() {
@@ -471,22 +492,23 @@ impl Session {
 
     /// Sends HELLO, which confirms the capabilities that the first message has announced.
     async fn send_hello(&self, first: &WireEvent) -> bool {
-        let capabilities = match first {
-            WireEvent::Message(Ok(first)) => Capabilities::announced_in(first),
+        let caps = match first {
+            WireEvent::Message(Ok(first)) => capability::confirmed(first),
             WireEvent::Message(Err(_)) | WireEvent::RejectedV2(_) => None,
         };
-        let (ping, seen) = (self.server.options.borrow().ping.as_secs(), self.permit.from());
-        let (servers, udp) = &self.advertised();
-        let hello = ServerMessage::Hello { v: 2, ping, seen, servers, udp };
-        let hello = capabilities.map_or_else(|| hello.encode(), |it| it.confirm_in(&hello));
-        matches!(self.send(&hello).await, Next::Continue)
+        let receipts = caps.as_ref().is_some_and(|caps| caps.contains(&capability::IDENTITY));
+        let (ping, seen) = (self.server.options.borrow().ping, Some(self.permit.from()));
+        let (servers, udp) = self.advertised();
+        let hello =
+            ServerMessage::Hello { v: v2::VERSION, ping, seen, servers, udp, caps, receipts };
+        matches!(self.send_message(&hello).await, Next::Continue)
     }
 
     /// Sends the client to another instance.
     async fn send_move(&self, within: Duration) -> Next {
         self.server.metrics.v2_moves.inc();
-        let (servers, _) = &self.advertised();
-        self.send_message(&ServerMessage::Move { servers, within: within.as_secs() }).await
+        let (servers, _) = self.advertised();
+        self.send_message(&ServerMessage::Move { servers, within }).await
     }
 
     /// Returns the chain servers and the STUN servers for this client.
@@ -529,7 +551,7 @@ impl Session {
     async fn send_final_error(&self, code: &str, text: &str) -> Next {
         self.server.metrics.v2_errors.with_label_values(&[code]).inc();
         log::debug!(code, text, "sending an error");
-        self.send(&extensions::final_error(code, text)).await.and_close()
+        self.send_message(&ServerMessage::final_error(code, text)).await.and_close()
     }
 
     async fn send_message(&self, message: &ServerMessage<'_>) -> Next {

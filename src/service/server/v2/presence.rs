@@ -3,10 +3,13 @@
 
 use super::state::V2Session;
 use crate::{
-    base::ids::{SessionId, Timestamp},
+    base::ids::{SessionId, Sides, Timestamp},
     registry::{Company, Registry, Serial},
     server::session::{Next, Session},
-    wire::presence::{PresenceRefusal, PresenceReply, PresenceRequest},
+    wire::{
+        presence::{PresenceReply, PresenceRequest},
+        v2::ServerMessage,
+    },
 };
 
 impl Session {
@@ -21,11 +24,12 @@ impl Session {
         }
         let answer = self
             .server
-            .read_replica(|registry, now| presence_at(registry, self.session(), request, now).ok());
-        let answer = answer.filter(|_| !self.registration.is_unavailable()).ok_or(PresenceRefusal);
-        let outcome = if answer.is_ok() { "answered" } else { "unavailable" };
+            .read_replica(|registry, now| presence_at(registry, self.session(), request, now));
+        let answer = answer.filter(|_| !self.registration.is_unavailable());
+        let outcome = if answer.is_some() { "answered" } else { "unavailable" };
         self.server.metrics.presence_requests.with_label_values(&[outcome]).inc();
-        self.send(&PresenceReply::encode(answer)).await
+        let refusal = ServerMessage::PresenceRefused { why: "unavailable" };
+        self.send_message(&answer.map_or(refusal, ServerMessage::Presence)).await
     }
 }
 
@@ -33,11 +37,11 @@ impl Session {
 fn presence_at(
     registry: &Registry,
     session: SessionId,
-    request: PresenceRequest,
+    PresenceRequest { node }: PresenceRequest,
     now: Timestamp,
-) -> Result<PresenceReply, PresenceRefusal> {
-    let asker = registry.account_at(session).ok_or(PresenceRefusal)?;
-    let Company { is_present, absent_ms } = registry.company_of(asker, now);
-    let node = request.node.map(|node| (node, registry.shares_chain(asker, Serial(node.number()))));
-    Ok(PresenceReply { is_present, absent_ms, node })
+) -> Option<PresenceReply> {
+    let asker = registry.account_at(session)?;
+    let Company { is_present: Sides([tail, head]), absent_ms } = registry.company_of(asker, now);
+    let returns = node.map(|node| registry.shares_chain(asker, Serial(node.number())));
+    Some(PresenceReply { tail, head, absent_ms, node, returns })
 }

@@ -10,7 +10,7 @@ use super::state::{ProgressCheck, V2Session};
 use crate::{
     base::clock,
     server::session::{Next, Session},
-    wire::extensions::WAIT,
+    wire::v2::ServerMessage,
 };
 
 /// Several checks fit into the second that a client waits.
@@ -32,6 +32,6 @@ impl Session {
         if check.commits == previous.commits {
             return Next::Continue;
         }
-        self.send(WAIT).await
+        self.send_message(&ServerMessage::Wait).await
     }
 }

@@ -6,7 +6,7 @@ use super::{member_limits::MemberLimits, state::V2Session};
 use crate::{
     base::{
         clock,
-        ids::{MemberId, MemberIdExt as _, Part},
+        ids::{MemberId, MemberIdExt as _, Part, PartExt as _},
         limits::MEMBER_GRANT_RATE,
     },
     net::{
@@ -19,7 +19,10 @@ use crate::{
         relay::SharedEnd,
         session::{Next, Session},
     },
-    wire::relay::{GrantFields, GrantIssuer, GrantRefusal, answer, member_answer},
+    wire::{
+        relay::{GrantRefusal, RelayGrant},
+        v2::ServerMessage,
+    },
 };
 
 /// The interval between the grants of a session, and their burst. A node needs one per link.
@@ -42,7 +45,7 @@ impl Session {
         } else {
             Err(GrantRefusal::Rate)
         };
-        self.send_answer(part, link, grant).await
+        self.send_answer(Some((part, link)), None, grant).await
     }
 
     /// Answers RELAY for a link with a member. These grants have a separate rate limit, so that
@@ -60,8 +63,7 @@ impl Session {
             let end = SharedEnd::of_member(own, other);
             self.grant(Some(end), (&mut limits.grants, MEMBER_GRANT_RATE))
         });
-        self.count_grant(&grant);
-        self.send(&member_answer(other, grant)).await
+        self.send_answer(None, Some(other), grant).await
     }
 
     /// Sends a resuming client the relay credentials of its links on these sides, before its
@@ -73,7 +75,7 @@ impl Session {
         parts: &[Part],
         state: &mut V2Session,
     ) -> Next {
-        for &part in parts {
+        for part in Part::BOTH.into_iter().filter(|part| parts.contains(part)) {
             let Some((Serial(link), clients)) =
                 self.read_replica(|it| it.encrypted_link_to_resume(request, part))
             else {
@@ -81,37 +83,39 @@ impl Session {
             };
             let end = SharedEnd::of_neighbour(part, link, clients);
             let grant = self.grant(Some(end), (&mut state.grants, GRANT_RATE));
-            if !matches!(self.send_answer(part, link, grant).await, Next::Continue) {
+            if !matches!(self.send_answer(Some((part, link)), None, grant).await, Next::Continue) {
                 return Next::Lost;
             }
         }
         Next::Continue
     }
 
+    /// Answers a request that has named either a link or a node.
     async fn send_answer(
         &self,
-        part: Part,
-        link: u64,
-        grant: Result<GrantFields, GrantRefusal>,
+        link: Option<(Part, u64)>,
+        node: Option<MemberId>,
+        grant: Result<RelayGrant, GrantRefusal>,
     ) -> Next {
-        self.count_grant(&grant);
-        self.send(&answer(part, link, grant)).await
-    }
-
-    fn count_grant(&self, grant: &Result<GrantFields, GrantRefusal>) {
-        let outcome = match grant {
-            Ok(GrantFields { port: Some(_), .. }) => "granted",
-            Ok(GrantFields { port: None, .. }) => "external",
+        let outcome = match &grant {
+            Ok(RelayGrant { port: Some(_), .. }) => "granted",
+            Ok(RelayGrant { port: None, .. }) => "external",
             Err(why) => why.as_str(),
         };
         self.server.metrics.relay_grants.with_label_values(&[outcome]).inc();
+        let (part, link) = link.unzip();
+        let answer = match grant {
+            Ok(grant) => ServerMessage::Relay(Box::new(RelayGrant { part, link, node, ..grant })),
+            Err(why) => ServerMessage::RelayRefused { part, link, node, why: why.as_str() },
+        };
+        self.send_message(&answer).await
     }
 
     fn grant(
         &self,
         link_end: Option<SharedEnd>,
         (grants, (interval, burst)): (&mut TokenBucket, (Duration, u32)),
-    ) -> Result<GrantFields, GrantRefusal> {
+    ) -> Result<RelayGrant, GrantRefusal> {
         let relay = self.server.relay.as_ref().ok_or(GrantRefusal::Off)?;
         let (rate, now) = (Rate::every(interval, burst), clock::now());
         if !grants.wait(rate, now).is_zero() {
@@ -124,8 +128,9 @@ impl Session {
             .read_replica(|it| Some(MemberId::from_raw(it.account_at(self.session())?.client.0)));
         let grant = relay.grant(route, link_end.as_ref(), asker, is_draining)?;
         grants.charge(rate, now);
-        let instances = self.server.directory.borrow().others.len() + 1;
-        let issuer = GrantIssuer { instance: self.session().instance.0, instances };
-        Ok(GrantFields { issuer: (instances > 1).then_some(issuer), ..grant })
+        let others = self.server.directory.borrow().others.len() as u64;
+        let (instance, instances) =
+            (others > 0).then_some((self.session().instance.0, others + 1)).unzip();
+        Ok(RelayGrant { instance, instances, ..grant })
     }
 }

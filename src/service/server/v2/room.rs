@@ -10,13 +10,16 @@ use crate::{
     net::ratelimit::TokenBucket,
     registry::{Command, MemberCommand},
     server::session::{Next, Session},
-    wire::room::{RoomRequest, done_line},
+    wire::room::done_line,
 };
 
 impl Session {
-    pub(super) async fn handle_room_request(
+    /// With `has_more`, the next message has the next part of the same SET_STATE.
+    pub(super) async fn change_room(
         &self,
-        RoomRequest { id, mut action, has_more }: RoomRequest,
+        id: u64,
+        mut action: MemberAction,
+        has_more: bool,
         state: &mut V2Session,
     ) -> Next {
         let now = clock::now();

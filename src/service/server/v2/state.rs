@@ -22,7 +22,7 @@ use crate::{
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
-    wire::{extensions::Capabilities, v2::Secret},
+    wire::v2::{ClientMessage, Secret},
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
@@ -78,6 +78,42 @@ pub(super) struct ProgressCheck {
     pub(super) due: Instant,
     /// The instance's committed proposals at the previous check.
     pub(super) commits: u64,
+}
+
+/// The rate limit that a request counts against.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RequestLimit {
+    Session,
+    /// The limit on requests about other members.
+    Members,
+    /// Signals and room requests have limits of their own, which their handlers check.
+    Own,
+}
+
+impl RequestLimit {
+    pub(super) fn of(request: &ClientMessage) -> Self {
+        use ClientMessage::{
+            Close, Keys, MemberRelay, MemberSignal, Peers, Remove, SetData, SetState, Signal,
+        };
+        if let Keys { .. } | Peers | MemberSignal { .. } | MemberRelay { .. } = request {
+            Self::Members
+        } else if let Signal { .. }
+        | SetData { .. }
+        | SetState { .. }
+        | Remove { .. }
+        | Close { .. } = request
+        {
+            Self::Own
+        } else {
+            Self::Session
+        }
+    }
+}
+
+/// The capabilities of a CONNECT that are optional, and that change how it is handled.
+pub(super) struct Capabilities {
+    pub(super) probe: bool,
+    pub(super) access: bool,
 }
 
 /// A CONNECT that waits for its IDENTIFY or its ACCESS.

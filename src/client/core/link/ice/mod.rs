@@ -58,10 +58,7 @@ use crate::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
         event::{LinkInfo, LinkPath, Loss, PeerInfo},
     },
-    wire::{
-        description::LinkDescription,
-        v2::client::{OfferedRelay, RelayRefusal},
-    },
+    wire::{description::LinkDescription, relay::RelayOffer},
 };
 
 impl Links {
@@ -173,7 +170,7 @@ impl Links {
     pub(in crate::client::core) fn handle_relay_offer(
         &mut self,
         id: LinkId,
-        offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
+        offer: RelayOffer<'_>,
         network: &NetworkView<'_>,
     ) {
         let _span = super::span(id);

@@ -31,7 +31,7 @@ use crate::{
     },
     wire::{
         description::{ALLOCATIONS_MAX, LinkDescription, RelayTicket, RelayedCandidate},
-        v2::client::{OfferedRelay, RelayRefusal},
+        relay::{GrantRefusal, RefusalText, RelayGrant, RelayOffer},
     },
 };
 
@@ -131,7 +131,7 @@ impl Relays {
     /// Handles the reply to RELAY or CONNECT. Returns whether the description has changed.
     pub(super) fn handle_offer(
         &mut self,
-        offer: Result<OfferedRelay<'_>, RelayRefusal<'_>>,
+        offer: RelayOffer<'_>,
         random: u128,
         OfferContext { scope, is_welcomed, is_link_up }: &OfferContext,
         now: Instant,
@@ -139,13 +139,13 @@ impl Relays {
         let offer = match offer {
             Ok(_) if self.is_released || (*is_welcomed && self.ask_at.is_none()) => return false,
             Ok(offer) => offer,
-            Err(RelayRefusal::Off) => {
+            Err(RefusalText(why)) if why == GrantRefusal::Off.as_str() => {
                 debug!("the service's relay is off");
                 self.ask_at = None;
                 self.obstacle = Some("the service's relay is off".into());
                 return false;
             }
-            Err(RelayRefusal::Temporary(why)) => {
+            Err(RefusalText(why)) => {
                 info!(why = plain(why), "the service refuses a relay");
                 self.obstacle = Some(format!("the service's relay refuses: {}", plain(why)));
                 return false;
@@ -153,7 +153,7 @@ impl Relays {
         };
         let id = offer.id.unwrap_or(random as u32);
         let ticket = |credentials| ticket(&offer, credentials, id, scope);
-        let (Some(own), Some(for_peer)) = (ticket(offer.own), ticket(offer.peer)) else {
+        let [Some(own), Some(for_peer)] = offer.credentials().map(ticket) else {
             return false;
         };
         // A node without a session visits one instance after another, and cannot know which of
@@ -166,7 +166,7 @@ impl Relays {
         }
         let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);
         // A new link waits for the neighbour's description, or the relay would drop its checks.
-        if let Some(address) = offer.peer_address.filter(|_| *is_link_up) {
+        if let Some(address) = offer.peeraddr.filter(|_| *is_link_up) {
             route.set_peer(address, now);
         }
         *is_welcomed
@@ -295,22 +295,22 @@ impl Relays {
 /// Builds one end's ticket. An instance may not know the address by which clients reach it, so
 /// the one that this node dialled comes first.
 fn ticket(
-    offer: &OfferedRelay<'_>,
+    offer: &RelayGrant,
     [user, pass]: [&str; 2],
     id: u32,
     scope: &AddressScope,
 ) -> Option<RelayTicket> {
-    let list = |dialled: Option<SocketAddr>, listed: &[String]| {
+    let list = |dialled: Option<SocketAddr>, listed: &[SocketAddr]| {
         // To a page, such an address only stands for a URL.
         let dialled = dialled.filter(|it| scope.local.page.is_none() || !is_discard_only(it.ip()));
-        let listed = listed.iter().filter_map(|text| text.parse().ok());
+        let listed = listed.iter().copied();
         dialled.into_iter().chain(listed.filter(|it| Some(*it) != dialled)).collect()
     };
     let instance = scope.local.instance;
-    let stun_port = offer.own_port.filter(|port| *port != 0);
-    let udp = list(stun_port.map(|port| SocketAddr::new(instance.ip(), port)), offer.udp);
-    let tcp = list(offer.own_port.map(|_| instance), offer.tcp);
-    let builtin = offer.own_port.is_some();
+    let stun_port = offer.port.filter(|port| *port != 0);
+    let udp = list(stun_port.map(|port| SocketAddr::new(instance.ip(), port)), &offer.udp);
+    let tcp = list(offer.port.map(|_| instance), &offer.tcp);
+    let builtin = offer.port.is_some();
     let user = user.to_owned();
     let pass = pass.to_owned();
     RelayTicket { id, udp, tcp, builtin, user, pass }.validated()

@@ -245,8 +245,8 @@ impl Audience {
         if self.pending.take() != Some(true) {
             return false;
         }
-        self.is_present = Some(reply.is_present);
-        self.was_deserted = reply.is_present.map(|it| !*it);
+        self.is_present = Some(reply.is_present());
+        self.was_deserted = reply.is_present().map(|it| !*it);
         self.answered_for = self.asked_at;
         self.wanted_at = None;
         self.is_needed = false;

@@ -687,7 +687,7 @@ impl ChainLogs {
     /// Takes the service's answer to a presence query, or `None` if it has refused the query.
     pub(crate) fn handle_answer(&mut self, reply: Option<PresenceReply>) {
         let Some(reply) = reply else { return self.audience.handle_refusal(self.now) };
-        if let Some((member, may_return)) = reply.node {
+        if let Some((member, may_return)) = reply.node.zip(reply.returns) {
             let left = (!may_return).then(|| self.store.expected_until(member));
             self.sender.handle_recipient(member, left, self.now);
         }

@@ -7,7 +7,7 @@ use super::world::{SECOND, TICK};
 use crate::{
     base::{
         clock::Instant,
-        ids::{MemberId, MemberIdExt as _, Part, Sides},
+        ids::{MemberId, MemberIdExt as _, Part},
         keys::PublicKeys,
     },
     client::core::keys::{Certified, KeyAnswer},
@@ -130,9 +130,11 @@ impl SimService {
         }
         let absent = others.filter_map(|other| self.silence(other)?.checked_sub(MEMBERSHIP_TICKS));
         PresenceReply {
-            is_present: Sides(is_present),
+            tail: is_present[0],
+            head: is_present[1],
             absent_ms: absent.min().map(|ticks| ticks * TICK.as_millis() as u64),
-            node: request.node.map(|it| (it, self.silence(it.number() as usize).is_some())),
+            node: request.node,
+            returns: request.node.map(|it| self.silence(it.number() as usize).is_some()),
         }
     }
 }

@@ -6,7 +6,7 @@ mod tests;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use super::{LinkMessage, ServiceClient, ServiceEvent};
+use super::{ServiceClient, ServiceEvent};
 use crate::{
     base::{
         clock::Instant,
@@ -19,9 +19,9 @@ use crate::{
         keys::{Certified, KeyAnswer, NodeKeys},
     },
     wire::{
-        Object,
-        identity::{MemberRequest, MemberUpdate, NoCertificate, WelcomeIdentity},
-        v2::client::Credentials,
+        certificate::MemberCertificate,
+        identity::{NoCertificate, Welcome},
+        v2::{ClientMessage, client::Credentials},
     },
 };
 
@@ -80,7 +80,7 @@ impl ServiceClient {
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         identify.grace_ms = self.identity.grace_ms;
         self.identity.requested_at.push_back(self.now);
-        connect + &identify.encode() + &credentials.access()
+        connect + &ClientMessage::Identify(identify).encode() + &credentials.access()
     }
 
     /// Takes the token for the next CONNECT, which is due at once if the last one was refused.
@@ -96,11 +96,10 @@ impl ServiceClient {
     }
 
     /// Returns what a WELCOME certifies, if it is valid and about this node.
-    pub(super) fn take_certificate(&mut self, welcome: &Object, id: &str) -> Option<Certified> {
+    pub(super) fn take_certificate(&mut self, welcome: Welcome<'_>) -> Option<Certified> {
         let requested_at = self.identity.requested_at.pop_front()?;
-        let chain = welcome.text("chain").unwrap_or_default();
-        let WelcomeIdentity { issuer, certificate, .. } = WelcomeIdentity::parse(welcome)?;
-        let is_valid = id.parse() == Ok(certificate.member)
+        let (chain, issuer, certificate) = (welcome.chain, welcome.issuer?, welcome.certificate?);
+        let is_valid = certificate.member == welcome.node
             && certificate.keys == self.identity.keys.public
             && certificate.is_issued_by(issuer, chain);
         is_valid.then(|| Certified { issuer, chain: chain.to_owned(), certificate, requested_at })
@@ -113,13 +112,13 @@ impl ServiceClient {
     /// Asks for the certificates of members. Each gets a [`ServiceEvent::Key`], or no answer.
     pub(crate) fn ask_keys(&mut self, members: &[MemberId]) {
         for part in members.chunks(KEYS_ASKED_MAX) {
-            self.send_paced(&MemberRequest::Keys(part.to_vec()));
+            self.send_paced(&ClientMessage::Keys { nodes: part.to_vec() });
         }
     }
 
     /// Asks for random members, which [`ServiceEvent::Peers`] names. There may be no answer.
     pub(crate) fn ask_peers(&mut self) {
-        self.send_paced(&MemberRequest::Peers);
+        self.send_paced(&ClientMessage::Peers);
     }
 
     /// Sends a request of the link with a member. It may be lost.
@@ -130,15 +129,15 @@ impl ServiceClient {
     ) {
         match request {
             LinkRequest::Signal(data) => {
-                self.send_paced(&MemberRequest::Signal { to, data: data.clone() });
+                self.send_paced(&ClientMessage::MemberSignal { node: to, data: data.clone() });
             }
-            LinkRequest::Relay => self.send_paced(&MemberRequest::Relay(to)),
+            LinkRequest::Relay => self.send_paced(&ClientMessage::MemberRelay { node: to }),
             LinkRequest::Path(_) => {}
         }
     }
 
     /// Sends a request, or drops it if the service would.
-    fn send_paced(&mut self, request: &MemberRequest) {
+    fn send_paced(&mut self, request: &ClientMessage) {
         let (interval, _) = MEMBER_REQUEST_RATE;
         let rested_at = self.identity.rested_at.max(self.now) + interval;
         if !self.is_established() || rested_at > self.now + interval * REQUEST_BURST {
@@ -148,32 +147,19 @@ impl ServiceClient {
         self.send_request(request.encode());
     }
 
-    pub(super) fn handle_member_update<'a>(
+    pub(super) fn handle_key(
         &mut self,
-        update: MemberUpdate<'a>,
-    ) -> Option<LinkMessage<'a>> {
-        match update {
-            MemberUpdate::Key { member, answer } => {
-                let answer = match answer {
-                    Ok(certificate) if certificate.member != member => return None,
-                    Ok(certificate) => KeyAnswer::Certified(certificate),
-                    Err(NoCertificate::Gone) => KeyAnswer::Gone,
-                    Err(NoCertificate::Keyless) => KeyAnswer::Keyless,
-                    Err(NoCertificate::Unassigned) => KeyAnswer::Unassigned,
-                };
-                self.emit(ServiceEvent::Key { member, answer });
-            }
-            MemberUpdate::Peers { members, count } => {
-                self.emit(ServiceEvent::Peers { members, count });
-            }
-            MemberUpdate::Relay { member, offer } => {
-                return Some(LinkMessage::MemberRelay { member, offer });
-            }
-            MemberUpdate::Signal { from, socket, data, vicinity } => {
-                return Some(LinkMessage::MemberSignal { from, socket, data, vicinity });
-            }
-        }
-        None
+        member: MemberId,
+        answer: Result<MemberCertificate, NoCertificate>,
+    ) {
+        let answer = match answer {
+            Ok(certificate) if certificate.member != member => return,
+            Ok(certificate) => KeyAnswer::Certified(Box::new(certificate)),
+            Err(NoCertificate::Gone) => KeyAnswer::Gone,
+            Err(NoCertificate::Keyless) => KeyAnswer::Keyless,
+            Err(NoCertificate::Unassigned) => KeyAnswer::Unassigned,
+        };
+        self.emit(ServiceEvent::Key { member, answer });
     }
 }
 

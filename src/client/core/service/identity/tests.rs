@@ -62,9 +62,8 @@ pub(super) fn welcome_line((id, keys, chain): (u64, PublicKeys, &str)) -> String
     let pair = Ed25519KeyPair::from_seed_unchecked(&[3; 32]).unwrap();
     let issuer = IssuerKey(pair.public_key().as_ref().try_into().unwrap());
     let certificate = MemberCertificate::issue(&pair, chain, MemberId::from_raw(id), keys, 9000);
-    let welcome = ServerMessage::Welcome { node: "n1".into(), chain: "", resumed: false };
-    let line = WelcomeIdentity { issuer, certificate, has_grace: false }.encode_in(&welcome);
-    String::from_utf8(line).unwrap()
+    let welcome = Welcome::new(MemberId::from_raw(1), "", false).certified(issuer, certificate);
+    String::from_utf8(ServerMessage::Welcome(welcome).encode()).unwrap()
 }
 
 /// Has the client welcomed with this certificate, and returns what it takes.

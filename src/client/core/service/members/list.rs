@@ -9,10 +9,7 @@ use std::{
 };
 
 use crate::{
-    base::{
-        departure::DepartureReason,
-        ids::{MemberId, MemberIdExt as _},
-    },
+    base::{departure::DepartureReason, ids::MemberId},
     client::{
         members::{Departure, Host, Member},
         node_event::NodeEvent,
@@ -115,7 +112,7 @@ impl MemberList {
 
     /// Returns whether a page names a host behind a member that this connection has listed.
     pub(super) fn is_behind(&self, end: PageEnd) -> bool {
-        let epoch = end.host.map_or(u64::MAX, |(_, epoch)| epoch);
+        let epoch = end.epoch.unwrap_or(u64::MAX);
         self.by_rank.range(..epoch.min(self.cursor)).next().is_some()
     }
 
@@ -124,7 +121,7 @@ impl MemberList {
             self.remove_all(self.cursor..);
             self.was_complete = true;
         }
-        self.host = end.host.map(|(node, epoch)| Host { id: MemberId::from_raw(node), epoch });
+        self.host = end.host.zip(end.epoch).map(|(id, epoch)| Host { id, epoch });
         // No member ranks below the host, although its LEFT may still be on its way.
         self.remove_all(..self.host.map_or(u64::MAX, |host| host.epoch));
     }

@@ -10,13 +10,11 @@ mod tests;
 
 use std::time::Duration;
 
+pub(super) use self::state::StatePart;
 use self::{list::MemberList, state::StateCopy};
 use crate::{
     base::{
-        clock::Instant,
-        ids::{MemberId, MemberIdExt as _},
-        limits::MEMBER_PAGE_MAX,
-        room::RoomError,
+        clock::Instant, departure::DepartureReason, limits::MEMBER_PAGE_MAX, room::RoomError,
         sanitise::plain,
     },
     client::{
@@ -24,10 +22,7 @@ use crate::{
         members::{Departure, Member, MembersError, QUERY_TIMEOUT, RoomState},
         node_event::NodeEvent,
     },
-    wire::{
-        members::{ListMessage, PageEnd, PageRefusal, PageRequest},
-        room::StatePart,
-    },
+    wire::members::{ListedMember, PageEnd, PageRefusal, PageRequest},
 };
 
 /// The delay after a temporary refusal.
@@ -126,7 +121,7 @@ impl MemberTracker {
         self.state.handle_hello();
     }
 
-    pub(super) fn handle_state(&mut self, part: Result<StatePart, RoomError>) {
+    pub(super) fn handle_state(&mut self, part: Result<StatePart<'_>, RoomError>) {
         self.awaits_state &= part.as_ref().is_ok_and(|part| part.has_more);
         self.state.handle_part(part);
     }
@@ -135,29 +130,39 @@ impl MemberTracker {
         self.state.advance(state);
     }
 
-    pub(super) fn handle_message(&mut self, message: ListMessage<'_>, now: Instant) {
-        if !matches!(self.phase, ReadPhase::Reading | ReadPhase::Current) {
-            return;
-        }
-        match message {
-            ListMessage::Member { node, rank, name, data, key, user, grants, is_away } => {
-                let id = MemberId::from_raw(node);
-                let name = plain(name);
-                let data = data.into();
-                self.list.insert(
-                    rank,
-                    Member { id, name, data, key, user: user.map(plain), grants, is_away },
-                );
-            }
-            ListMessage::Left { rank, why, .. } => self.list.remove(rank, why),
-            ListMessage::End(end) => return self.handle_end(end, now),
-            ListMessage::Refused(why) => return self.handle_refusal(why, now),
-        }
-        // Within a pushed page, the list and the host may disagree.
-        self.phase = ReadPhase::Reading;
+    fn expects_page(&self) -> bool {
+        matches!(self.phase, ReadPhase::Reading | ReadPhase::Current)
     }
 
-    fn handle_end(&mut self, end: PageEnd, now: Instant) {
+    pub(super) fn handle_member(&mut self, listed: &ListedMember<'_>) {
+        let member = Member {
+            id: listed.node,
+            name: plain(listed.name),
+            data: listed.data.into(),
+            key: listed.signing,
+            user: listed.user.map(plain),
+            grants: listed.grants(),
+            is_away: listed.away,
+        };
+        self.change_list(|list| list.insert(listed.rank, member));
+    }
+
+    pub(super) fn handle_left(&mut self, rank: u64, why: Option<DepartureReason>) {
+        self.change_list(|list| list.remove(rank, why));
+    }
+
+    fn change_list(&mut self, change: impl FnOnce(&mut MemberList)) {
+        if self.expects_page() {
+            change(&mut self.list);
+            // Within a pushed page, the list and the host may disagree.
+            self.phase = ReadPhase::Reading;
+        }
+    }
+
+    pub(super) fn handle_end(&mut self, end: PageEnd, now: Instant) {
+        if !self.expects_page() {
+            return;
+        }
         self.failure = None;
         // The last host's LEFT, with its reason, is in the page that the instance pushes next.
         if self.is_watching && !end.has_more && self.list.is_behind(end) {
@@ -179,7 +184,10 @@ impl MemberTracker {
         }
     }
 
-    fn handle_refusal(&mut self, why: PageRefusal, now: Instant) {
+    pub(super) fn handle_refusal(&mut self, why: PageRefusal, now: Instant) {
+        if !self.expects_page() {
+            return;
+        }
         let (failure, delay) = match why {
             PageRefusal::Off => (Some(MembersError::Disabled), RECHECK_INTERVAL),
             PageRefusal::Lagged | PageRefusal::NotJoined | PageRefusal::Unavailable => {

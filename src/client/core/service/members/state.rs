@@ -3,8 +3,14 @@
 use crate::{
     base::{limits::ROOM_STATE_BYTES_MAX, room::RoomError},
     client::members::RoomState,
-    wire::room::StatePart,
 };
+
+/// The contents of a STATE message.
+pub(in crate::client::core::service) struct StatePart<'a> {
+    pub(crate) version: u64,
+    pub(crate) bytes: &'a [u8],
+    pub(crate) has_more: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct StateCopy {
@@ -23,7 +29,7 @@ impl StateCopy {
         self.draft = Vec::new();
     }
 
-    pub(super) fn handle_part(&mut self, part: Result<StatePart, RoomError>) {
+    pub(super) fn handle_part(&mut self, part: Result<StatePart<'_>, RoomError>) {
         let StatePart { version, bytes, has_more } = match part {
             Ok(part) => part,
             Err(why) => return self.known = Some(Err(why)),

@@ -2,8 +2,13 @@
 
 use super::*;
 use crate::{
-    base::{clock, departure::DepartureReason, keys::MemberKeyExt as _},
+    base::{
+        clock,
+        ids::{MemberId, MemberIdExt as _},
+        keys::MemberKeyExt as _,
+    },
     client::members::Host,
+    wire::v2::ServerMessage,
 };
 
 struct Reader {
@@ -60,26 +65,17 @@ impl Reader {
         self.tracker.poll_request(true, self.now)
     }
 
-    fn receive(&mut self, message: ListMessage<'_>) {
-        self.tracker.handle_message(message, self.now);
-    }
-
     /// Receives these nodes with their ranks.
     fn page(&mut self, members: &[(u64, u64)], has_more: bool, host: (u64, u64)) {
         for &(node, rank) in members {
-            self.receive(ListMessage::Member {
-                is_away: false,
-                node,
-                rank,
-                name: "",
-                data: "",
-                key: None,
-                user: None,
-                grants: <_>::default(),
-            });
+            let text = format!(r#"{{"msg":"MEMBER","node":"n{node}","rank":{rank}}}"#);
+            let object = serde_json::from_str(&text).unwrap();
+            let ServerMessage::Member(member) = ServerMessage::decode(&object) else { panic!() };
+            self.tracker.handle_member(&member);
         }
         let next = self.tracker.list.cursor();
-        self.receive(ListMessage::End(PageEnd { next, has_more, host: Some(host) }));
+        let (host, epoch) = (Some(MemberId::from_raw(host.0)), Some(host.1));
+        self.tracker.handle_end(PageEnd { next, has_more, host, epoch }, self.now);
     }
 
     fn events(&mut self) -> Vec<NodeEvent> {
@@ -117,8 +113,8 @@ fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
     let (mut reader, why) = (Reader::of_three(), Some(DepartureReason::Left));
     reader.page(&[(3, 9)], false, (2, 2));
     assert_eq!(reader.events(), [left(3), joined(3)]);
-    reader.receive(ListMessage::Left { node: 1, rank: 1, why });
-    reader.receive(ListMessage::Left { node: 3, rank: 3, why: None });
+    reader.tracker.handle_left(1, why);
+    reader.tracker.handle_left(3, None);
     reader.page(&[], false, (2, 2));
     assert_eq!(reader.events(), [left(1), NodeEvent::Host(host(2, 2))]);
     let departures =
@@ -133,7 +129,7 @@ fn a_late_departure_is_implied_by_a_new_rank_and_awaited_for_a_host() {
 fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
     let mut reader = Reader::of_three();
     for node in 4..1000 {
-        reader.receive(ListMessage::Left { node: node - 1, rank: node - 1, why: None });
+        reader.tracker.handle_left(node - 1, None);
         reader.page(&[(node, node)], false, (1, 1));
     }
     assert_eq!(reader.events(), [left(3), joined(999)]);
@@ -143,7 +139,7 @@ fn changes_that_a_slow_reader_has_not_seen_cancel_out() {
 fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
     let mut reader = Reader::of_three();
     for expected in [&[NodeEvent::WatchFailed(MembersError::Disabled)][..], &[]] {
-        reader.receive(ListMessage::Refused(PageRefusal::Off));
+        reader.tracker.handle_refusal(PageRefusal::Off, reader.now);
         assert_eq!((reader.request(), &reader.events()[..]), (None, expected));
         reader.now = reader.tracker.deadlines()[0].unwrap();
         assert_eq!(reader.request().unwrap().from, 0);
@@ -151,7 +147,7 @@ fn a_refusal_is_reported_once_and_the_subscription_is_tried_again() {
     reader.page(&[(1, 1), (3, 3)], false, (1, 1));
     assert_eq!(reader.events(), [left(2), NodeEvent::Host(host(1, 1))]);
 
-    reader.receive(ListMessage::Refused(PageRefusal::Lagged));
+    reader.tracker.handle_refusal(PageRefusal::Lagged, reader.now);
     reader.now += RETRY_DELAY;
     assert_eq!((reader.request().unwrap().from, reader.events()), (0, Vec::new()));
 }
@@ -212,7 +208,7 @@ fn a_watcher_of_members_is_sent_the_state_only_once_it_asks() {
     assert!(reader.request().is_some_and(|it| it.state && it.watch && it.from == 4));
     reader.page(&[(4, 4)], false, (1, 1));
     assert_eq!((reader.request(), reader.answers()), (None, vec![]), "that page was pushed");
-    reader.tracker.handle_state(Ok(StatePart { version: 7, bytes: vec![1], has_more: false }));
+    reader.tracker.handle_state(Ok(StatePart { version: 7, bytes: &[1], has_more: false }));
     reader.page(&[(4, 4)], false, (1, 1));
     assert_eq!((reader.request(), reader.events()), (None, vec![joined(4)]));
     let (_, answer) = reader.tracker.take_answers().remove(0);

@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::VecDeque;
 
-use super::{ServiceClient, ServiceEvent};
+use super::ServiceClient;
 use crate::{
     base::{
         clock::Instant,
@@ -20,7 +20,7 @@ use crate::{
         core::action::{Action, RoomCallId},
         members::{QUERY_TIMEOUT, RoomState},
     },
-    wire::room::{RoomUpdate, request_lines, state_parts},
+    wire::room::{request_lines, state_parts},
 };
 
 /// The changes that may wait.
@@ -177,7 +177,7 @@ impl RoomCalls {
         let call = self.queue.front_mut()?;
         call.is_sent = true;
         self.rested_at = self.rested_at.max(now) + ROOM_MESSAGE_RATE.0 * messages_of(&call.action);
-        Some(request_lines(call.id.0, &call.action).concat())
+        Some(request_lines(call.id.0, &call.action))
     }
 
     /// Returns when the rate allows the next request, if there is one to send.
@@ -227,16 +227,8 @@ impl ServiceClient {
         }
     }
 
-    pub(super) fn handle_room_update(&mut self, update: RoomUpdate) {
-        match update {
-            RoomUpdate::Done { id, result } => {
-                let written = self.room.handle_done(id, result, self.now);
-                written.into_iter().for_each(|state| self.members.handle_own_write(state));
-            }
-            RoomUpdate::Removed(members) => {
-                members.into_iter().for_each(|member| self.emit(ServiceEvent::Removed(member)));
-            }
-            RoomUpdate::State(part) => self.members.handle_state(part),
-        }
+    pub(super) fn handle_done(&mut self, id: u64, result: Result<u64, RoomError>) {
+        let written = self.room.handle_done(id, result, self.now);
+        written.into_iter().for_each(|state| self.members.handle_own_write(state));
     }
 }
