@@ -19,7 +19,7 @@ use crate::{
     base::clock,
     wire::{
         reflector,
-        stun::client::{binding_request, parse_response},
+        stun::{binding_request, parse_response},
     },
 };
 

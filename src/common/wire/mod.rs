@@ -81,6 +81,7 @@ pub mod presence;
 mod properties;
 #[cfg(test)]
 mod ranges;
+#[cfg(feature = "client")]
 pub mod reflector;
 #[cfg(feature = "client")]
 pub mod relay;
@@ -92,6 +93,7 @@ pub mod routed;
 mod scanner;
 #[cfg(feature = "client")]
 pub mod signed;
+#[cfg(feature = "client")]
 pub mod stun;
 #[cfg(feature = "client")]
 pub mod tree;

@@ -110,7 +110,6 @@ pub fn is_reflection(payload: &[u8]) -> bool {
 }
 
 /// Decodes a [`Reflection::Text`]. The original implementation writes IPv6 without brackets.
-#[cfg(feature = "client")]
 pub fn parse_text(datagram: &[u8]) -> Option<std::net::SocketAddr> {
     let text = str::from_utf8(datagram).ok()?.trim();
     let (ip, port) = text.rsplit_once(':')?;

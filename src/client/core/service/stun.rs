@@ -11,7 +11,7 @@ use std::{
 
 use crate::{
     base::{backoff::Backoff, clock::Instant, log},
-    wire::stun::client::{binding_request, parse_response},
+    wire::stun::{binding_request, parse_response},
 };
 
 /// Delay between requests to successive reflectors.

@@ -1,4 +1,4 @@
-//! STUN Binding over UDP (RFC 8489). This file is the server's half; `client` is the other.
+//! STUN Binding over UDP (RFC 8489). The codec is stun-types.
 //!
 //! Only well-formed Binding requests are answered. Responses, indications and malformed messages
 //! never are, so two servers cannot be tricked into a loop. There is no authentication, which
@@ -9,49 +9,35 @@
 //! transaction id. They receive a plain MAPPED-ADDRESS, as RFC 5389, 12.2 specifies. This server
 //! has no second address, so a CHANGE-REQUEST that asks for a change gets error 420.
 
-#[cfg(feature = "client")]
-pub mod client;
+use std::net::SocketAddr;
 
-use std::net::IpAddr;
+use turn_client_proto::types::stun::{
+    attribute::{
+        Attribute as _, AttributeExt as _, AttributeStaticType as _, AttributeType, ErrorCode,
+        Fingerprint, MappedSocketAddr, MessageIntegrity, MessageIntegritySha256, RawAttribute,
+        UnknownAttributes, XorMappedAddress,
+    },
+    message::{
+        BINDING, Message, MessageClass, MessageHeader, MessageType, MessageWrite as _,
+        MessageWriteExt as _, MessageWriteVec, TransactionId,
+    },
+};
 
 use crate::base::ids::Endpoint;
 
-const HEADER_BYTES: usize = 20;
-const MAGIC_COOKIE: [u8; 4] = [0x21, 0x12, 0xa4, 0x42];
+const BINDING_REQUEST: [u8; 2] = [0, 1];
+const BINDING_SUCCESS: [u8; 2] = [1, 1];
 
-const BINDING_REQUEST: u16 = 0x0001;
-const BINDING_SUCCESS: u16 = 0x0101;
-const BINDING_ERROR: u16 = 0x0111;
+const MAPPED_ADDRESS: AttributeType = AttributeType::new(1);
+const CHANGE_REQUEST: AttributeType = AttributeType::new(3);
 
-const MAPPED_ADDRESS: u16 = 0x0001;
-const CHANGE_REQUEST: u16 = 0x0003;
-const MESSAGE_INTEGRITY: u16 = 0x0008;
-const ERROR_CODE: u16 = 0x0009;
-const UNKNOWN_ATTRIBUTES: u16 = 0x000a;
-const MESSAGE_INTEGRITY_SHA256: u16 = 0x001c;
-const XOR_MAPPED_ADDRESS: u16 = 0x0020;
-const FINGERPRINT: u16 = 0x8028;
+/// The comprehension-required attributes that RFC 8489 itself defines (18.3). They are recognised,
+/// and mostly ignored.
+const KNOWN: &[u16] = &[0x01, 0x06, 0x08, 0x09, 0x0a, 0x14, 0x15, 0x1c, 0x1d, 0x1e, 0x20];
 
-/// The comprehension-required attributes that RFC 8489 itself defines (MAPPED-ADDRESS, USERNAME and
-/// so on). They are recognised, and mostly ignored.
-const KNOWN: [u16; 11] = [
-    MAPPED_ADDRESS,
-    0x0006,
-    MESSAGE_INTEGRITY,
-    ERROR_CODE,
-    UNKNOWN_ATTRIBUTES,
-    0x0014,
-    0x0015,
-    MESSAGE_INTEGRITY_SHA256,
-    0x001d,
-    0x001e,
-    XOR_MAPPED_ADDRESS,
-];
-
-/// The comprehension-required attributes of RFC 3489. RESPONSE-ADDRESS is excluded, because it
-/// would direct the response at a third party.
-const KNOWN_CLASSIC: [u16; 9] =
-    [MAPPED_ADDRESS, 0x0004, 0x0005, 0x0006, 0x0007, MESSAGE_INTEGRITY, 0x0009, 0x000a, 0x000b];
+/// Those of RFC 3489. RESPONSE-ADDRESS is excluded, because it would direct the response at a third
+/// party.
+const KNOWN_CLASSIC: &[u16] = &[0x01, 0x04, 0x05, 0x06, 0x07, 0x08, 0x09, 0x0a, 0x0b];
 
 /// The flags of CHANGE-REQUEST (RFC 3489, 11.2.4): another address, another port.
 const CHANGES: u8 = 0x06;
@@ -60,13 +46,13 @@ const CHANGES: u8 = 0x06;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BindingRequest {
     /// The cookie and transaction id, or a classic 16-byte id. The response echoes it.
-    transaction: [u8; 16],
+    transaction: u128,
     /// Whether the request follows RFC 3489, and so has no magic cookie.
     is_classic: bool,
     /// Whether the request has a FINGERPRINT, in which case the response gets a FINGERPRINT too.
     fingerprint: bool,
     /// Unknown comprehension-required attributes.
-    unknown: Vec<u16>,
+    unknown: Vec<AttributeType>,
 }
 
 /// A STUN message that must not be answered: not a Binding request, or malformed.
@@ -78,137 +64,123 @@ pub struct Unanswerable;
 /// zero bits and the magic cookie (section 5), or else a message type of RFC 3489 and a correct
 /// length field.
 pub fn is_stun(datagram: &[u8]) -> bool {
-    has_cookie(datagram) || is_classic(datagram)
+    let classic_types = [[0, 1], [1, 1], [1, 0x11], [0, 2], [1, 2], [1, 0x12]];
+    MessageHeader::from_bytes(datagram).is_ok()
+        || classic_types.into_iter().any(|kind| is_whole(datagram, kind))
 }
 
-fn has_cookie(datagram: &[u8]) -> bool {
-    datagram.len() >= HEADER_BYTES && datagram[0] < 0x40 && datagram[4..8] == MAGIC_COOKIE
+/// Returns whether a datagram has this message type, and the length that its header states.
+fn is_whole(datagram: &[u8], kind: [u8; 2]) -> bool {
+    let length = datagram.len().checked_sub(MessageHeader::LENGTH);
+    let Some(Ok(length)) = length.map(u16::try_from) else { return false };
+    datagram[..2] == kind && datagram[2..4] == length.to_be_bytes()
 }
 
-fn is_classic(datagram: &[u8]) -> bool {
-    let types = [0x0001, 0x0101, 0x0111, 0x0002, 0x0102, 0x0112];
-    datagram.len() >= HEADER_BYTES
-        && !has_cookie(datagram)
-        && types.contains(&be16(&datagram[..2]))
-        && usize::from(be16(&datagram[2..4])) == datagram.len() - HEADER_BYTES
+/// Returns all attributes of a whole message of this type. [`Message::from_bytes`] would refuse a
+/// message of RFC 3489, and overlook a wrong FINGERPRINT behind an attribute that it ignores.
+fn attributes(datagram: &[u8], kind: [u8; 2]) -> Option<Vec<RawAttribute<'_>>> {
+    let mut rest = is_whole(datagram, kind).then(|| &datagram[MessageHeader::LENGTH..])?;
+    let mut attributes = Vec::new();
+    while !rest.is_empty() {
+        let attribute = RawAttribute::from_bytes(rest).ok()?;
+        rest = rest.get(attribute.padded_len()..)?;
+        attributes.push(attribute);
+    }
+    Some(attributes)
+}
+
+fn binding(class: MessageClass, transaction: TransactionId) -> MessageWriteVec {
+    let kind = MessageType::from_class_method(class, BINDING);
+    Message::builder(kind, transaction, MessageWriteVec::with_capacity(64))
 }
 
 impl BindingRequest {
     /// Reads a datagram that [`is_stun`].
     pub fn parse(datagram: &[u8]) -> Result<Self, Unanswerable> {
-        if !is_stun(datagram) {
+        let mut attributes = attributes(datagram, BINDING_REQUEST).ok_or(Unanswerable)?;
+        let transaction = u128::from_be_bytes(*datagram[4..].first_chunk().ok_or(Unanswerable)?);
+        let is_classic = MessageHeader::from_bytes(datagram).is_err();
+        let is_fingerprint =
+            |it: &RawAttribute<'_>| it.get_type() == Fingerprint::TYPE && !is_classic;
+        let fingerprint = attributes.pop_if(|last| is_fingerprint(last));
+        let is_right = |it: &RawAttribute<'_>| {
+            let checksum = Fingerprint::compute(&[&datagram[..datagram.len() - it.padded_len()]]);
+            Fingerprint::try_from(it).is_ok_and(|it| *it.fingerprint() == checksum)
+        };
+        if attributes.iter().any(is_fingerprint) || !fingerprint.as_ref().is_none_or(is_right) {
             return Err(Unanswerable);
         }
-        let (header, mut rest) = datagram.split_at(HEADER_BYTES);
-        if be16(&header[..2]) != BINDING_REQUEST || usize::from(be16(&header[2..4])) != rest.len() {
-            return Err(Unanswerable);
-        }
-        let transaction = header[4..].try_into().expect("20 bytes less 4 are 16");
-        let is_classic = !has_cookie(datagram);
-        let known = if is_classic { &KNOWN_CLASSIC[..] } else { &KNOWN };
-        let mut request = Self { transaction, is_classic, fingerprint: false, unknown: Vec::new() };
-        let mut signed = false;
-        while !rest.is_empty() {
-            let before = &datagram[..datagram.len() - rest.len()];
-            let (kind, value) = next_attribute(&mut rest)?;
-            match kind {
-                FINGERPRINT if !is_classic => {
-                    let right = rest.is_empty() && value == fingerprint(before);
-                    request.fingerprint = right;
-                    if !right {
-                        return Err(Unanswerable);
-                    }
-                }
-                MESSAGE_INTEGRITY | MESSAGE_INTEGRITY_SHA256 => signed = true,
-                _ if signed => {} // section 14.5: what follows the integrity attribute is ignored
-                0x8000.. => {}
-                kind if known.contains(&kind) => {}
-                CHANGE_REQUEST if value.len() == 4 && value[3] & CHANGES == 0 => {}
-                kind => request.unknown.push(kind),
-            }
-        }
-        Ok(request)
+        let known = if is_classic { KNOWN_CLASSIC } else { KNOWN };
+        let unknown = attributes
+            .iter()
+            .filter(|it| {
+                it.get_type() != CHANGE_REQUEST
+                    || !matches!(*it.value, [_, _, _, flags] if flags & CHANGES == 0)
+            })
+            .map(|it| it.get_type())
+            // Section 14.5: what follows the integrity attribute is ignored.
+            .take_while(|kind| {
+                ![MessageIntegrity::TYPE, MessageIntegritySha256::TYPE].contains(kind)
+            })
+            .filter(|kind| kind.comprehension_required() && !known.contains(&kind.value()))
+            .collect();
+        Ok(Self { transaction, is_classic, fingerprint: fingerprint.is_some(), unknown })
     }
 
     /// Returns the response for `source`: its address, or error 420 if the request has unknown
     /// comprehension-required attributes.
     pub fn reply(&self, source: Endpoint) -> Vec<u8> {
-        let mut reply = Vec::with_capacity(64);
-        let kind = if self.unknown.is_empty() { BINDING_SUCCESS } else { BINDING_ERROR };
-        reply.extend(kind.to_be_bytes());
-        reply.extend([0, 0]); // the length, see below
-        reply.extend(self.transaction);
-        if self.unknown.is_empty() && self.is_classic {
-            put_attribute(&mut reply, MAPPED_ADDRESS, &address_value(source, [0; 16]));
-        } else if self.unknown.is_empty() {
-            // XOR protects against NATs that rewrite payloads (section 14.2).
-            let address = address_value(source, self.transaction);
-            put_attribute(&mut reply, XOR_MAPPED_ADDRESS, &address);
-        } else {
-            put_attribute(&mut reply, ERROR_CODE, &[0, 0, 4, 20]); // the reason phrase may be empty
+        let (transaction, source) = (self.transaction.into(), (source.ip, source.port).into());
+        let class =
+            if self.unknown.is_empty() { MessageClass::Success } else { MessageClass::Error };
+        let mut reply = binding(class, transaction);
+        if let Some(&last) = self.unknown.last() {
             // RFC 3489 (11.2.10) has no padding, so a list of odd length repeats an attribute.
-            let odd = self.is_classic && !self.unknown.len().is_multiple_of(2);
-            let again = self.unknown.last().filter(|_| odd);
-            let listed = self.unknown.iter().chain(again);
-            let unknown: Vec<u8> = listed.flat_map(|kind| kind.to_be_bytes()).collect();
-            put_attribute(&mut reply, UNKNOWN_ATTRIBUTES, &unknown);
+            let mut unknown = self.unknown.clone();
+            unknown.extend((self.is_classic && !unknown.len().is_multiple_of(2)).then_some(last));
+            let error = ErrorCode::new(ErrorCode::UNKNOWN_ATTRIBUTE, "").expect("a valid code");
+            reply.push_attribute_unchecked(&error);
+            reply.push_attribute_unchecked(&UnknownAttributes::new(&unknown));
+        } else if self.is_classic {
+            reply.push_attribute_unchecked(&MappedSocketAddr::new(source).to_raw(MAPPED_ADDRESS));
+        } else {
+            // XOR protects against NATs that rewrite payloads (section 14.2).
+            reply.push_attribute_unchecked(&XorMappedAddress::new(source, transaction));
         }
         if self.fingerprint {
-            set_length(&mut reply, 8); // the checksummed length includes FINGERPRINT itself
-            let checksum = fingerprint(&reply);
-            put_attribute(&mut reply, FINGERPRINT, &checksum);
+            reply.add_fingerprint().expect("it has none yet");
         }
-        set_length(&mut reply, 0);
-        reply
+        // The builder has written the magic cookie over the start of a classic id.
+        reply[4..MessageHeader::LENGTH].copy_from_slice(&self.transaction.to_be_bytes());
+        reply.finish()
     }
 }
 
-/// Encodes an address attribute, XORed with `mask`. The port uses the mask's first two bytes.
-fn address_value(source: Endpoint, mask: [u8; 16]) -> Vec<u8> {
-    let (family, address): (u8, &[u8]) = match source.ip {
-        IpAddr::V4(ip) => (1, &ip.octets()),
-        IpAddr::V6(ip) => (2, &ip.octets()),
+/// Encodes a client's Binding request, which has no attributes.
+pub fn binding_request(transaction: [u8; 12]) -> Vec<u8> {
+    let id = transaction.into_iter().fold(0, |id, byte| id << 8 | u128::from(byte));
+    binding(MessageClass::Request, id.into()).finish()
+}
+
+/// Returns the reflexive address in a valid success response.
+pub fn parse_response(datagram: &[u8], transaction: [u8; 12]) -> Option<SocketAddr> {
+    let header = MessageHeader::from_bytes(datagram).ok()?;
+    let attributes = attributes(datagram, BINDING_SUCCESS)?;
+    // RFC 3489 defines the attributes up to 0x0b.
+    let is_known = |kind| matches!(kind, 0x01..=0x0b | 0x8000..) || KNOWN.contains(&kind);
+    if datagram[8..MessageHeader::LENGTH] != transaction
+        || !attributes.iter().all(|it| is_known(it.get_type().value()))
+    {
+        return None;
+    }
+    let find = |kind| attributes.iter().find(|it| it.get_type() == kind);
+    // Prefer the XORed address, because some NATs rewrite every address that they recognise in a
+    // payload (14.2).
+    let address = match find(XorMappedAddress::TYPE) {
+        Some(xored) => XorMappedAddress::try_from(xored).ok()?.addr(header.transaction_id()),
+        None => MappedSocketAddr::from_raw(find(MAPPED_ADDRESS)?).ok()?.addr(),
     };
-    let mut value = Vec::with_capacity(4 + address.len());
-    value.extend([0, family]);
-    value.extend((source.port ^ be16(&mask[..2])).to_be_bytes());
-    value.extend(address.iter().zip(mask).map(|(byte, mask)| byte ^ mask));
-    value
-}
-
-/// Takes one attribute and its padding off the front.
-fn next_attribute<'a>(rest: &mut &'a [u8]) -> Result<(u16, &'a [u8]), Unanswerable> {
-    let (header, behind) = rest.split_at_checked(4).ok_or(Unanswerable)?;
-    let bytes = usize::from(be16(&header[2..]));
-    let (padded, behind) =
-        behind.split_at_checked(bytes.next_multiple_of(4)).ok_or(Unanswerable)?;
-    *rest = behind;
-    Ok((be16(&header[..2]), &padded[..bytes]))
-}
-
-fn put_attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
-    let bytes = u16::try_from(value.len()).expect("half of what one datagram brought");
-    message.extend(kind.to_be_bytes());
-    message.extend(bytes.to_be_bytes());
-    message.extend(value);
-    message.resize(message.len().next_multiple_of(4), 0);
-}
-
-/// Sets the header's length field, counting `more` bytes that will be appended.
-fn set_length(message: &mut [u8], more: usize) {
-    let bytes = message.len() - HEADER_BYTES + more;
-    let bytes = u16::try_from(bytes).expect("hardly more than one datagram brought");
-    message[2..4].copy_from_slice(&bytes.to_be_bytes());
-}
-
-/// Returns the value of FINGERPRINT for the message before it (section 14.7).
-fn fingerprint(message: &[u8]) -> [u8; 4] {
-    static CRC: crc::Crc<u32> = crc::Crc::<u32>::new(&crc::CRC_32_ISO_HDLC);
-    (CRC.checksum(message) ^ 0x5354_554e).to_be_bytes()
-}
-
-fn be16(bytes: &[u8]) -> u16 {
-    u16::from_be_bytes([bytes[0], bytes[1]])
+    Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
 }
 
 #[cfg(test)]
@@ -242,6 +214,21 @@ mod tests {
         Socket::parse(text).unwrap().endpoint()
     }
 
+    fn put_attribute(message: &mut Vec<u8>, kind: u16, value: &[u8]) {
+        message.extend([&kind.to_be_bytes(), &(value.len() as u16).to_be_bytes(), value].concat());
+        message.resize(message.len().next_multiple_of(4), 0);
+    }
+
+    /// Sets the header's length field, counting `more` bytes that will be appended.
+    fn set_length(message: &mut [u8], more: usize) {
+        let bytes = (message.len() - 20 + more) as u16;
+        message[2..4].copy_from_slice(&bytes.to_be_bytes());
+    }
+
+    fn fingerprint(message: &[u8]) -> [u8; 4] {
+        (crc32fast::hash(message) ^ 0x5354_554e).to_be_bytes()
+    }
+
     /// Returns a request with these attributes and no fingerprint.
     fn request(attributes: &[(u16, &[u8])]) -> Vec<u8> {
         let mut message = hex(&format!("00010000 2112a442 {TRANSACTION}"));
@@ -255,7 +242,7 @@ mod tests {
     fn with_fingerprint(mut message: Vec<u8>) -> Vec<u8> {
         set_length(&mut message, 8);
         let checksum = fingerprint(&message);
-        put_attribute(&mut message, FINGERPRINT, &checksum);
+        put_attribute(&mut message, 0x8028, &checksum);
         message
     }
 
@@ -284,21 +271,12 @@ mod tests {
     }
 
     #[test]
-    fn fingerprints_are_those_of_the_vectors_of_rfc_5769() {
-        for vector in [REQUEST, RESPONSE_V4, RESPONSE_V6] {
-            let message = hex(vector);
-            let (before, attribute) = message.split_at(message.len() - 8);
-            assert_eq!(fingerprint(before), attribute[4..], "{vector}");
-        }
-    }
-
-    #[test]
     fn a_request_with_a_fingerprint_is_answered_with_one() {
         let answer = reply(&with_fingerprint(request(&[(0x8022, b"me")])), "192.0.2.1:32853");
         let (before, attribute) = answer.split_at(answer.len() - 8);
         assert_eq!(attribute[..4], [0x80, 0x28, 0, 4]);
         assert_eq!(attribute[4..], fingerprint(before));
-        assert_eq!(usize::from(be16(&answer[2..4])), answer.len() - HEADER_BYTES);
+        assert_eq!(answer[2..4], (answer.len() as u16 - 20).to_be_bytes());
     }
 
     /// Such a request has no cookie, and the response echoes its 16-byte id (RFC 5389, 12.2).
@@ -350,14 +328,18 @@ mod tests {
         let unknown = |flags| BindingRequest::parse(&request(&[(3, flags)])).unwrap().unknown;
         assert!(unknown(&[0; 4]).is_empty());
         for flags in [&[0, 0, 0, 2][..], &[0, 0, 0, 4], &[0, 0, 0, 6], b""] {
-            assert_eq!(unknown(flags), [3], "{flags:?}");
+            assert_eq!(unknown(flags), [CHANGE_REQUEST], "{flags:?}");
         }
     }
 
     #[test]
     fn unknown_required_attributes_get_error_420() {
         let parsed = BindingRequest::parse(&hex(REQUEST)).unwrap();
-        assert_eq!(parsed.unknown, [0x0024], "the PRIORITY of ICE is for peers, not for servers");
+        assert_eq!(
+            parsed.unknown,
+            [0x0024.into()],
+            "the PRIORITY of ICE is for peers, not for servers"
+        );
         let asks = request(&[(0x0003, &[0, 0, 0, 6]), (0x0026, b"pad"), (0x7fff, b"")]);
         assert_eq!(
             reply(&asks, "192.0.2.1:32853"),
@@ -373,7 +355,7 @@ mod tests {
             (0x8022, b"some software"),
             (0x0006, b"user"),
             (0xc001, b""),
-            (MESSAGE_INTEGRITY, &[0; 20]),
+            (0x0008, &[0; 20]),
             (0x7ffe, b"behind the signature"),
         ]);
         assert!(BindingRequest::parse(&message).unwrap().unknown.is_empty());
@@ -407,6 +389,10 @@ mod tests {
             let passed = BindingRequest::parse(&corrupt).is_ok_and(|request| request.fingerprint);
             assert!(!passed, "bit {bit} flipped");
         }
+        let mut hidden = with_fingerprint(request(&[(0x0008, &[0; 20]), (0x8022, b"ignored")]));
+        assert!(BindingRequest::parse(&hidden).unwrap().fingerprint);
+        *hidden.last_mut().unwrap() ^= 1;
+        assert!(BindingRequest::parse(&hidden).is_err());
         let mut longer = good;
         put_attribute(&mut longer, 0x8022, b"behind the fingerprint");
         set_length(&mut longer, 0);
@@ -421,7 +407,7 @@ mod tests {
         for attributes in attributes {
             let good = request(attributes);
             assert!(BindingRequest::parse(&good).is_ok());
-            let right = be16(&good[2..4]);
+            let right = good.len() as u16 - 20;
             for wrong in (0..=right + 24).filter(|length| *length != right) {
                 let mut corrupt = good.clone();
                 corrupt[2..4].copy_from_slice(&wrong.to_be_bytes());
@@ -443,7 +429,7 @@ mod tests {
             corrupt[2..4].copy_from_slice(&wrong.to_be_bytes());
             let checksum = fingerprint(&corrupt);
             let mut message = corrupt.clone();
-            put_attribute(&mut message, FINGERPRINT, &checksum);
+            put_attribute(&mut message, 0x8028, &checksum);
             assert_eq!(BindingRequest::parse(&message), Err(Unanswerable), "{wrong} for 8");
         }
     }
@@ -471,7 +457,7 @@ mod tests {
         // The comprehension-required attributes that RFC 8489 defines (18.3).
         let known = [1, 6, 8, 9, 0xa, 0x14, 0x15, 0x1c, 0x1d, 0x1e, 0x20];
         for kind in (0..0x40).chain([0x7fff]) {
-            let expected = if known.contains(&kind) { vec![] } else { vec![kind] };
+            let expected = if known.contains(&kind) { vec![] } else { vec![kind.into()] };
             assert_eq!(unknown(kind), expected, "{kind:#06x}");
         }
         for kind in [0x8000, 0x8001, 0x8022, 0xffff] {
@@ -503,6 +489,41 @@ mod tests {
                     assert!(reply(&message, source).len() <= message.len() + 24);
                 }
             }
+        }
+    }
+
+    /// 192.0.2.1:32853, and 10.0.0.2:9.
+    const XORED: &[u8] = &[0, 0x20, 0, 8, 0, 1, 0xa1, 0x47, 0xe1, 0x12, 0xa6, 0x43];
+    const MAPPED: &[u8] = &[0, 1, 0, 8, 0, 1, 0, 9, 10, 0, 0, 2];
+
+    fn response(attributes: &[&[u8]]) -> Vec<u8> {
+        let body = attributes.concat();
+        [&[1, 1, 0, body.len() as u8, 0x21, 0x12, 0xa4, 0x42][..], &[7; 12], &body].concat()
+    }
+
+    fn parse(datagram: &[u8]) -> Option<String> {
+        parse_response(datagram, [7; 12]).map(|address| address.to_string())
+    }
+
+    #[test]
+    fn the_xored_address_wins() {
+        let software = &[0x80, 0x22, 0, 1, b'x', 0, 0, 0];
+        assert_eq!(parse(&response(&[MAPPED, software, XORED])).unwrap(), "192.0.2.1:32853");
+        assert_eq!(parse(&response(&[MAPPED])).unwrap(), "10.0.0.2:9");
+    }
+
+    #[test]
+    fn malformed_responses_are_rejected() {
+        assert_eq!(parse(&response(&[XORED, &[0x7f, 0, 0, 0]])), None, "unknown and required");
+        assert_eq!(parse(&response(&[XORED, &[0x80]])), None, "not padded");
+        let valid = response(&[XORED]);
+        assert_eq!(parse(&[&valid, MAPPED].concat()), None, "longer than its header says");
+        for at in 0..valid.len() {
+            assert_eq!(parse(&valid[..at]), None, "cut at {at}");
+            let mut corrupt = valid.clone();
+            corrupt[at] = !corrupt[at];
+            // Only the reserved byte, the port and the address may have any value.
+            assert_eq!(parse(&corrupt).is_some(), at == 24 || at > 25, "byte {at}");
         }
     }
 }
