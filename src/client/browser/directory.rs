@@ -283,7 +283,7 @@ mod tests {
             let own = directory.given[0].clone();
             let servers =
                 ["b.example:1", "wss://c.example", "10.0.0.4:1"].map(String::from).to_vec();
-            directory.learn(&own, &ServerMessage::Move { servers, within: Duration::ZERO });
+            directory.learn(&own, &ServerMessage::Move { servers, within: 0 });
             let urls = directory.candidates(&[], has_token);
             let mut hosts = Vec::from_iter(urls.into_iter().map(|it| it.host));
             hosts.sort();
@@ -300,7 +300,7 @@ mod tests {
         let (mut directory, _) = directory(&["wss://a/blue"]).unwrap();
         let own = directory.given[0].clone();
         let servers = ["ws://b", "c:8081", "wss://a/", "no url"].map(String::from).to_vec();
-        assert!(directory.learn(&own, &ServerMessage::Move { servers, within: Duration::ZERO }));
+        assert!(directory.learn(&own, &ServerMessage::Move { servers, within: 0 }));
         let order = |tried| {
             Vec::from_iter(directory.candidates(tried, false).into_iter().map(|it| it.host))
         };

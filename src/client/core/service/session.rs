@@ -202,7 +202,7 @@ impl ServiceClient {
             }
         }
         if let ServerMessage::Hello { ping, servers, udp, .. } = &message {
-            self.session.ping_interval = PING_INTERVAL_MIN.max(*ping);
+            self.session.ping_interval = Duration::from_secs(*ping).max(PING_INTERVAL_MIN);
             self.members.handle_hello();
             self.resume_room();
             self.handle_hello(parse_advertised(servers), parse_advertised(udp));
@@ -257,7 +257,8 @@ impl ServiceClient {
             Message::Status { .. } | Message::Bye { .. } => self.emit(ServiceEvent::Bye),
             Message::Error { code, field, retry, after, text } => {
                 let [code, field, text] = [code, field, text].map(plain);
-                self.handle_error(Trouble { code, field, text }, retry.then_some(after));
+                let retry_after = retry.then(|| Duration::from_secs(after));
+                self.handle_error(Trouble { code, field, text }, retry_after);
             }
             Message::Connect(it) => {
                 let peer = Some((peer_info(&it), it.ice));
@@ -313,10 +314,10 @@ impl ServiceClient {
         None
     }
 
-    fn handle_move(&mut self, servers: &[String], within: Duration) {
+    fn handle_move(&mut self, servers: &[String], within: u64) {
         self.learn_servers(parse_advertised(servers));
-        debug!(within = within.as_secs_f64(), "asked to move to another instance");
-        self.session.move_at = Some(self.now + within.mul_f64(self.jitter()));
+        debug!(within, "asked to move to another instance");
+        self.session.move_at = Some(self.now + Duration::from_secs(within).mul_f64(self.jitter()));
     }
 
     /// Addresses the answer to RELAY to its link, unless that link has been replaced.

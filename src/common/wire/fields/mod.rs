@@ -6,7 +6,7 @@
 //!
 //! - A variant that is renamed to `SIGNAL+node` is a SIGNAL that has the field `node`.
 //! - A field is a boolean, a whole number, a string, a list of strings, or an `Option` of these.
-//!   Other types travel as [`text`] or as [`seconds`]. `flatten` does not work.
+//!   Other types travel as [`text`]. `flatten` does not work.
 //! - A field may be absent only if it has a `default`, even if it is an `Option`.
 //! - Unknown fields are ignored, and the last of two fields with one name wins.
 
@@ -92,23 +92,9 @@ pub(super) fn at_most<'a, D: Deserializer<'a>, const BYTES: usize>(
     (text.len() <= BYTES).then_some(text).ok_or_else(too_long)
 }
 
-/// For `with`: an interval in seconds.
-pub(super) mod seconds {
-    use std::time::Duration;
-
-    use serde::{Deserialize as _, Deserializer, Serializer};
-
-    /// Upper bound on any interval that a server may set.
-    const SECONDS_MAX: f64 = 3600.0;
-
-    pub(crate) fn serialize<S: Serializer>(time: &Duration, out: S) -> Result<S::Ok, S::Error> {
-        out.serialize_u64(time.as_secs())
-    }
-
-    pub(crate) fn deserialize<'a, D: Deserializer<'a>>(value: D) -> Result<Duration, D::Error> {
-        Ok(Duration::try_from_secs_f64(f64::deserialize(value)?.min(SECONDS_MAX))
-            .unwrap_or_default())
-    }
+/// For `deserialize_with`: reads an interval that a server sets, in seconds, up to an hour.
+pub(super) fn seconds<'a, D: Deserializer<'a>>(value: D) -> Result<u64, D::Error> {
+    Ok(f64::deserialize(value)?.clamp(0.0, 3600.0) as u64)
 }
 
 /// Presents a message to serde. It gives a variant by its index and the fields in their declared

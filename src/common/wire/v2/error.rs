@@ -1,6 +1,6 @@
 //! The errors that the service finds in a session.
 
-use std::{fmt::Display, time::Duration};
+use std::fmt::Display;
 
 use crate::{
     base::limits::{MESSAGE_BYTES_MAX, MESSAGE_DEPTH_MAX},
@@ -49,21 +49,20 @@ named_enum! {
 }
 
 impl Code {
-    /// Returns the time after which the same message may succeed; `None` if it never does.
-    pub(super) fn after(self) -> Option<Duration> {
-        let seconds = match self {
-            Self::AddressTaken | Self::ChainFull => 10,
-            Self::NotReady => 1,
+    /// Returns the seconds after which the same message may succeed; `None` if it never does.
+    pub(super) fn after(self) -> Option<u64> {
+        match self {
+            Self::AddressTaken | Self::ChainFull => Some(10),
+            Self::NotReady => Some(1),
             // An evicted client that returned at once would evict another, endlessly.
-            Self::TooMany => 60,
+            Self::TooMany => Some(60),
             Self::BadAddress
             | Self::BadMessage
             | Self::BadToken
             | Self::IdentityRequired
             | Self::TakenOver
-            | Self::TooLarge => return None,
-        };
-        Some(Duration::from_secs(seconds))
+            | Self::TooLarge => None,
+        }
     }
 }
 

@@ -1,9 +1,6 @@
 //! The messages that the service sends.
 
-use std::{
-    net::{IpAddr, SocketAddr},
-    time::Duration,
-};
+use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
@@ -35,8 +32,8 @@ pub enum ServerMessage<'a> {
     Hello {
         #[serde(default)]
         v: u8,
-        #[serde(default, with = "seconds")]
-        ping: Duration,
+        #[serde(default, deserialize_with = "seconds")]
+        ping: u64,
         /// The connection's source address, as the instance sees it.
         #[serde(default, with = "text")]
         seen: Option<IpAddr>,
@@ -67,8 +64,8 @@ pub enum ServerMessage<'a> {
     Move {
         #[serde(default)]
         servers: Vec<String>,
-        #[serde(default, with = "seconds")]
-        within: Duration,
+        #[serde(default, deserialize_with = "seconds")]
+        within: u64,
     },
     /// The room's counters.
     Status { clients: u64, waiting: u64, broken: u64, cut_off: u64 },
@@ -77,15 +74,15 @@ pub enum ServerMessage<'a> {
         #[serde(default)]
         id: &'a str,
     },
-    /// A request has failed. With `retry`, it may succeed `after` some time.
+    /// A request has failed. With `retry`, it may succeed `after` some seconds.
     Error {
         #[serde(default)]
         code: &'a str,
         #[serde(default, skip_serializing_if = "is_default")]
         field: &'a str,
         retry: bool,
-        #[serde(default, skip_serializing_if = "is_default", with = "seconds")]
-        after: Duration,
+        #[serde(default, skip_serializing_if = "is_default", deserialize_with = "seconds")]
+        after: u64,
         #[serde(default)]
         text: &'a str,
     },
@@ -257,7 +254,7 @@ impl<'a> ServerMessage<'a> {
 
     /// Returns an ERROR after which the same request will fail again.
     pub fn final_error(code: &'a str, text: &'a str) -> Self {
-        Self::Error { code, field: "", retry: false, after: Duration::ZERO, text }
+        Self::Error { code, field: "", retry: false, after: 0, text }
     }
 }
 

@@ -1,7 +1,5 @@
 //! The bytes of protocol 2, and what each side does with invalid fields.
 
-use std::time::Duration;
-
 use super::{
     ClientMessage, Code, Connect, ErrorReply, ServerMessage, capability,
     client::{Credentials, PREFLIGHT},
@@ -278,8 +276,7 @@ fn a_client_tolerates_unknown_messages_fields_and_reasons() {
         |text: &str, expected| assert_eq!(ServerMessage::decode(&object(line(text))), expected);
     check(r#""SING""#, ServerMessage::Unknown);
     check(r#""PRESENCE","tail":true"#, ServerMessage::Unknown);
-    let moved =
-        |seconds| ServerMessage::Move { servers: vec![], within: Duration::from_secs(seconds) };
+    let moved = |within| ServerMessage::Move { servers: vec![], within };
     check(r#""MOVE","within":"soon","servers":7,"new":{"a":[1]}"#, moved(0));
     check(r#""MOVE","within":-1"#, moved(0));
     check(r#""MOVE","within":1e300"#, moved(3600));

@@ -497,7 +497,7 @@ impl Session {
             WireEvent::Message(Err(_)) | WireEvent::RejectedV2(_) => None,
         };
         let receipts = caps.as_ref().is_some_and(|caps| caps.contains(&capability::IDENTITY));
-        let (ping, seen) = (self.server.options.borrow().ping, Some(self.permit.from()));
+        let (ping, seen) = (self.server.options.borrow().ping.as_secs(), Some(self.permit.from()));
         let (servers, udp) = self.advertised();
         let hello =
             ServerMessage::Hello { v: v2::VERSION, ping, seen, servers, udp, caps, receipts };
@@ -508,7 +508,7 @@ impl Session {
     async fn send_move(&self, within: Duration) -> Next {
         self.server.metrics.v2_moves.inc();
         let (servers, _) = self.advertised();
-        self.send_message(&ServerMessage::Move { servers, within }).await
+        self.send_message(&ServerMessage::Move { servers, within: within.as_secs() }).await
     }
 
     /// Returns the chain servers and the STUN servers for this client.
