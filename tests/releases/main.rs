@@ -24,7 +24,7 @@ use tempfile::TempDir;
 /// The version of a program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Version {
-    /// The commit in `./baseline`.
+    /// The commit in `./baseline`. `EMNETCHAIN_TEST_OLD_PROGRAM` names another program instead.
     Released,
     Current,
 }
@@ -46,7 +46,10 @@ impl Version {
     }
 
     fn command(self) -> Command {
-        static RELEASED: LazyLock<PathBuf> = LazyLock::new(|| release::build("program"));
+        static RELEASED: LazyLock<PathBuf> = LazyLock::new(|| {
+            std::env::var_os("EMNETCHAIN_TEST_OLD_PROGRAM")
+                .map_or_else(|| release::build("program"), PathBuf::from)
+        });
         let mut command = match self {
             Self::Released => Command::new(&*RELEASED),
             Self::Current => Command::new(env!("CARGO_BIN_EXE_EMNetChain")),

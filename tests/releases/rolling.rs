@@ -1,5 +1,5 @@
-//! A cluster of the released binary is upgraded one instance at a time while clients join, and then
-//! raised to the newest rules.
+//! A cluster of the released binary is upgraded one instance at a time while clients join, is
+//! rolled back and upgraded again, and is then raised to the newest rules.
 
 use std::path::Path;
 
@@ -95,14 +95,17 @@ fn a_released_cluster_is_upgraded_under_load() {
     let load = Load::begin(&cluster);
     load.wait_for(10);
 
-    // The first instance is rolled back once, as an operator may do until the rules are raised.
-    for (id, version) in [(1, Current), (1, Released), (1, Current), (2, Current), (3, Current)] {
-        restart_as(&mut cluster, &load, id, version);
-        rotate_leadership(&cluster, &load);
+    let old_rules = cluster.status(1)["rules"].clone();
+    // An operator may roll back until the rules are raised.
+    for version in [Current, Released, Current] {
+        for id in 1..=3 {
+            restart_as(&mut cluster, &load, id, version);
+            rotate_leadership(&cluster, &load);
+        }
     }
     let rules = |id| cluster.status(id)["rules"].clone();
     assert!(
-        cluster.ids().all(|id| rules(id) == Released.rules()),
+        cluster.ids().all(|id| rules(id) == old_rules),
         "only an operator or an hour raises them"
     );
     assert!(cluster.ids().all(|id| issuer_at(&cluster, id).is_string()));
