@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, mem::take};
 use emnetchain_common::base::ids::InstanceId;
 use emnetchain_service::{
     registry::{Proposal, Registry},
-    storage::raft_types::{Entry, LogId, TypeConfig},
+    storage::{
+        raft_codec::RaftCodec as _,
+        raft_types::{Entry, LogId, TypeConfig},
+    },
 };
 use openraft::{EntryPayload, vote::RaftLeaderIdExt as _};
 
@@ -110,7 +113,7 @@ impl Leaders {
     ) -> Result<bool, String> {
         let (before, at) = (before.map(position), position(entry.log_id));
         let chain = before.and_then(|before| self.written.get(&before));
-        let chain = fold(chain.map_or(0, |chain| chain.digest), digest(entry));
+        let chain = fold(chain.map_or(0, |chain| chain.digest), digest(&entry.fields()));
         if let Some(known) = self.written.get(&at) {
             let same = known.digest == chain;
             return if same { Ok(false) } else { Err(format!("S14: logs match: {boot:?} {at:?}")) };

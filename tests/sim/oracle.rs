@@ -19,6 +19,7 @@ use emnetchain_service::{
     },
     storage::{
         self, RegistryView, RunningDigest,
+        raft_codec::RaftCodec as _,
         raft_types::{Entry, LogId, Vote},
     },
 };
@@ -281,7 +282,7 @@ impl Oracle {
         self.run_check(|state| {
             for entry in entries {
                 if entry.log_id.index == 0
-                    && state.bootstrap.on_write(boot.0, digest(&entry.payload))?
+                    && state.bootstrap.on_write(boot.0, digest(&entry.payload.fields()))?
                 {
                     state.reset();
                 }
@@ -304,7 +305,7 @@ impl Oracle {
 
     /// Checks an entry that an instance has applied, and the instance's resulting registry.
     pub(crate) fn on_applied(&self, who: InstanceId, entry: &Entry, view: &RegistryView) {
-        let (index, entry_digest) = (entry.log_id.index, digest(entry));
+        let (index, entry_digest) = (entry.log_id.index, digest(&entry.fields()));
         if self.lock().is_restored {
             let result = self.lock().watcher.on_applied(who, index, view);
             return result.unwrap_or_else(|failure| self.fail(failure));
@@ -462,7 +463,7 @@ impl State {
             }
         }
         let image = self.running.digest(&self.registry.image().meta);
-        let digest = digest(entry);
+        let digest = digest(&entry.fields());
         self.log.insert(index, CommittedEntry { id: entry.log_id, digest, image, effects });
         self.leaders.on_commit(entry.log_id);
         self.stats.entries += 1;

@@ -34,7 +34,10 @@ use super::{
 };
 use crate::{
     base::{codec, ids::StoreId, limits::TRANSFER_STEP_BYTES, log, runtime::spawn_blocking},
-    storage::raft_types::{Entry, LogId, TypeConfig, Vote},
+    storage::{
+        raft_codec::RaftCodec as _,
+        raft_types::{Entry, LogId, TypeConfig, Vote},
+    },
 };
 
 /// The raft log and the vote of one instance.
@@ -349,7 +352,7 @@ fn encode(
             return Err(invalid(format!("entry {index} does not follow the one before it")));
         }
         bytes.clear();
-        *bytes = codec::append(&entry, mem::take(bytes));
+        *bytes = codec::append(&entry.fields(), mem::take(bytes));
         if bytes.len() > bytes_max {
             return Err(invalid(format!("entry {index} has {} bytes", bytes.len())));
         }

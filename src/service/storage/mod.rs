@@ -58,6 +58,7 @@ mod wal;
 mod digests;
 mod end_sessions;
 pub(crate) mod offline;
+pub mod raft_codec;
 pub mod raft_types;
 #[cfg(test)]
 #[path = "../../../tests/sim/sim_disk/mod.rs"]

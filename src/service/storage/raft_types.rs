@@ -24,6 +24,8 @@ openraft::declare_raft_types!(
 
 /// One entry of the raft log.
 pub type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+/// What an entry holds.
+pub type Payload = <TypeConfig as openraft::RaftTypeConfig>::Payload;
 /// Term and index of an entry.
 pub type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
 /// The vote that a node has given.

@@ -19,9 +19,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::time::timeout_at;
 
 use crate::{
@@ -92,23 +90,15 @@ impl SentHeartbeat {
         current: Self,
     ) -> Result<StreamAppendResult<TypeConfig>, CallError> {
         let Response::AppendEntries(response) = response else { return Err(CallError::Mismatched) };
-        match response {
-            AppendEntriesResponse::Success => Ok(Ok(self.previous)),
-            AppendEntriesResponse::PartialSuccess(matching) => Ok(Ok(matching)),
-            AppendEntriesResponse::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote))),
-            // openraft attributes a conflict to the log id of the current heartbeat.
-            AppendEntriesResponse::Conflict => self
-                .previous
-                .filter(|previous| Some(*previous) == current.previous)
-                .map(|previous| Err(StreamAppendError::Conflict(previous)))
-                .ok_or(CallError::Mismatched),
-        }
+        // openraft attributes a conflict to the log id of the current heartbeat.
+        let conflict_at = self.previous.filter(|_| self.previous == current.previous);
+        response.result(conflict_at, self.previous).ok_or(CallError::Mismatched)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use AppendEntriesResponse::{Conflict, HigherVote, Success};
+    use openraft::raft::StreamAppendError;
     use tokio::{
         io::{AsyncWriteExt as _, DuplexStream},
         time::sleep,
@@ -117,7 +107,12 @@ mod tests {
     use super::*;
     use crate::{
         base::ids::InstanceId,
-        cluster::rpc::{frame, tests::Prepared, transport::Lane},
+        cluster::rpc::{
+            AppendEntriesResponse::{self, Conflict, HigherVote, Success},
+            frame,
+            tests::Prepared,
+            transport::Lane,
+        },
         storage::raft_types::{LeaderId, Member},
     };
 
@@ -150,7 +145,7 @@ mod tests {
         }
 
         /// Responds to a heartbeat; the first has the id 1.
-        async fn respond(&mut self, id: u64, response: AppendEntriesResponse<TypeConfig>) {
+        async fn respond(&mut self, id: u64, response: AppendEntriesResponse) {
             let bytes = frame::encode(id, &Response::AppendEntries(response)).unwrap();
             self.2.write_all(&bytes).await.unwrap();
         }

@@ -375,19 +375,10 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
 
     async fn append_entries(
         &mut self,
-        rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _: AppendEntriesRequest<TypeConfig>,
+        _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.network.acknowledged.note(Progress::of_vote(rpc.vote));
-        let (link, request) = (self.append_link(), RpcRequest::AppendEntries(rpc));
-        let asked = match self.appends {
-            AppendLink::Heartbeats(_) => link.call(&request, option.soft_ttl()).await,
-            AppendLink::Own(_) => link.transfer(&request).await,
-        };
-        let Response::AppendEntries(response) = asked.map_err(rpc_error)? else {
-            return Err(rpc_error(CallError::Mismatched));
-        };
-        Ok(response)
+        unreachable!("openraft calls this only from its own `stream_append`, which is replaced")
     }
 
     fn stream_append<'s, S>(
@@ -433,7 +424,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.vote_call(RpcRequest::Vote(rpc)).await
+        self.vote_call(RpcRequest::Vote(rpc.into())).await
     }
 
     async fn pre_vote(
@@ -441,7 +432,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.vote_call(RpcRequest::PreVote(rpc)).await
+        self.vote_call(RpcRequest::PreVote(rpc.into())).await
     }
 
     async fn full_snapshot(

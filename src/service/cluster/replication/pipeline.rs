@@ -13,17 +13,22 @@ use futures_util::{
 };
 use openraft::{
     errors::RPCError,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult},
+    raft::{AppendEntriesRequest, StreamAppendResult},
 };
 use tokio::task::yield_now;
 
 use crate::{
     base::limits::{PROPOSALS_IN_FLIGHT_MAX, TRANSFER_STEP_BYTES},
     cluster::{
-        rpc::{CallError, Link, Response, RpcRequest, frame, link::rpc_error},
+        rpc::{
+            AppendEntriesResponse, CallError, Link, Response, RpcRequest, frame, link::rpc_error,
+        },
         state::{progress::Progress, transfers::Transfers},
     },
-    storage::raft_types::{LogId, TypeConfig, Vote},
+    storage::{
+        raft_codec::RaftCodec as _,
+        raft_types::{LogId, TypeConfig, Vote},
+    },
 };
 
 /// The most AppendEntries requests in flight. The follower handles no more than this at once.
@@ -134,7 +139,8 @@ impl Pipeline {
         let sent = Sent { entries: rpc.entries.len(), vote, previous, last };
         self.entries_in_flight += sent.entries;
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        let is_large = || frame::encode(0, &rpc).is_ok_and(|it| it.len() >= CHECKED_BYTES_MIN);
+        let is_large =
+            || frame::encode(0, &rpc.fields()).is_ok_and(|it| it.len() >= CHECKED_BYTES_MIN);
         if is_first
             && is_large()
             && let Some(response) = check(&self.link, &rpc, last).await?
@@ -189,12 +195,7 @@ fn append_result(
     sent: &Sent,
 ) -> Result<StreamAppendResult<TypeConfig>, CallError> {
     let Response::AppendEntries(response) = answer else { return Err(CallError::Mismatched) };
-    if response == AppendEntriesResponse::Conflict && sent.previous.is_none() {
-        // A request that starts at the beginning of the log cannot conflict, so this response is
-        // invalid.
-        return Err(CallError::Mismatched);
-    }
-    Ok(response.into_stream_result(sent.previous, sent.last))
+    response.result(sent.previous, sent.last).ok_or(CallError::Mismatched)
 }
 
 #[cfg(test)]

@@ -5,14 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::{
     EntryPayload, Membership,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-        VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
     },
     type_config::alias::CommittedLeaderIdOf,
     vote::RaftLeaderId as _,
 };
 
-use super::{Response, RpcRequest};
+use super::{AppendEntriesResponse, Response, RpcRequest};
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
     cluster::rpc::{Change, SignalBatch, WrittenEntry},
@@ -49,11 +48,11 @@ fn golden_bytes_of_requests() {
     let member = Member::at("host:7000");
     let requests = [
         ("append-entries", RpcRequest::AppendEntries(entries())),
-        ("pre-vote", RpcRequest::PreVote(VoteRequest::new(vote, Some(log_id(9))))),
+        ("pre-vote", RpcRequest::PreVote(VoteRequest::new(vote, Some(log_id(9))).into())),
         ("propose", RpcRequest::Propose { batch, commands }),
         ("snapshot", RpcRequest::Snapshot { vote, bytes: 70_000 }),
         ("transfer-leader", RpcRequest::TransferLeader(transfer)),
-        ("vote", RpcRequest::Vote(VoteRequest::new(vote, None))),
+        ("vote", RpcRequest::Vote(VoteRequest::new(vote, None).into())),
         ("change-add", RpcRequest::Change(Change::Add { instance: InstanceId(4), member })),
         ("change-promote", RpcRequest::Change(Change::Promote(InstanceId(4)))),
         ("change-remove", RpcRequest::Change(Change::Remove(InstanceId(4)))),

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use openraft::{
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-        TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+        VoteResponse,
     },
     vote::RaftLeaderId as _,
 };
@@ -13,10 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::ids::{InstanceId, StoreId},
-    cluster::rpc::hello::{Known, PeerFacts},
+    cluster::rpc::{
+        AppendEntriesResponse, VoteRequest,
+        hello::{Known, PeerFacts},
+    },
     registry::{AddressedSignal, BatchId, Command, LinkSignal, Verdict},
     storage::{
-        Digests,
+        Digests, raft_codec,
         raft_types::{Member, TypeConfig, Vote},
     },
 };
@@ -89,9 +92,9 @@ pub struct SignalBatch {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum RpcRequest {
     /// Raft: entries, or a heartbeat.
-    AppendEntries(AppendEntriesRequest<TypeConfig>),
+    AppendEntries(#[serde(with = "raft_codec")] AppendEntriesRequest<TypeConfig>),
     /// Raft: a pre-vote request.
-    PreVote(VoteRequest<TypeConfig>),
+    PreVote(VoteRequest),
     /// Commands that a follower forwards to the leader. The leader stamps the time.
     Propose {
         /// The batch's id, which makes the commands take effect once however often they are sent.
@@ -102,14 +105,15 @@ pub enum RpcRequest {
     /// Raft: the start of a snapshot. The file's raw bytes follow in separate frames.
     Snapshot {
         /// The vote of the leader that sends the snapshot.
+        #[serde(with = "raft_codec")]
         vote: Vote,
         /// The size of the file.
         bytes: u64,
     },
     /// Raft: take over the leadership.
-    TransferLeader(TransferLeaderRequest<TypeConfig>),
+    TransferLeader(#[serde(with = "raft_codec")] TransferLeaderRequest<TypeConfig>),
     /// Raft: a vote request.
-    Vote(VoteRequest<TypeConfig>),
+    Vote(VoteRequest),
     /// Requests the recipient's bootstrap state and store id.
     Introduce,
     /// An operator's change, forwarded to the leader.
@@ -132,7 +136,7 @@ pub enum RpcRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Response {
     /// The response to entries or a heartbeat.
-    AppendEntries(AppendEntriesResponse<TypeConfig>),
+    AppendEntries(AppendEntriesResponse),
     /// The request failed, with a human-readable reason. A failed write may still take effect.
     Failed(String),
     /// The entries contradict applied entries, as the text explains. The responding instance exits.
@@ -141,11 +145,11 @@ pub enum Response {
     Proposed(WrittenEntry),
     /// The snapshot is installed, or the log already had its entries, unless the response carries a
     /// higher vote than the sender's.
-    Snapshot(SnapshotResponse<TypeConfig>),
+    Snapshot(#[serde(with = "raft_codec")] SnapshotResponse<TypeConfig>),
     /// The response to a leadership transfer.
-    TransferLeader(TransferLeaderResponse<TypeConfig>),
+    TransferLeader(#[serde(with = "raft_codec")] TransferLeaderResponse<TypeConfig>),
     /// The response to a vote or pre-vote request.
-    Vote(VoteResponse<TypeConfig>),
+    Vote(#[serde(with = "raft_codec")] VoteResponse<TypeConfig>),
     /// The response to [`RpcRequest::Introduce`].
     Introduced(BootstrapAnswer),
     /// The change was made. The text is for the operator.

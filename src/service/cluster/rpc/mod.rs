@@ -16,6 +16,7 @@ mod fuzz;
 pub(super) mod link;
 mod message;
 pub(super) mod probe;
+mod raft;
 pub(super) mod receipt;
 
 #[cfg(test)]
@@ -29,4 +30,5 @@ pub use frame::{RpcFrame, RpcFrameError, RpcFrameReader};
 pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};
 pub use message::{BootstrapAnswer, Change, Response, RpcRequest, SignalBatch, WrittenEntry};
+pub use raft::{AppendEntriesResponse, VoteRequest};
 pub use typed::{AskDigests, Introduce, Question};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use tokio::{
     io::{AsyncWriteExt as _, DuplexStream},
     sync::Notify,
@@ -15,7 +15,8 @@ use tokio::{
 };
 
 use super::{
-    CallError, Link, PeerRefusal, Response, RpcFrameError, RpcFrameReader, RpcRequest,
+    AppendEntriesResponse, CallError, Link, PeerRefusal, Response, RpcFrameError, RpcFrameReader,
+    RpcRequest,
     frame::{decode, encode},
 };
 use crate::{

@@ -3,11 +3,12 @@
 
 use std::{pin::pin, time::Duration};
 
-use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
-use openraft::{
-    async_runtime::WatchReceiver as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest},
+use futures_util::{
+    StreamExt as _,
+    future::BoxFuture,
+    stream::{self, FuturesUnordered},
 };
+use openraft::{async_runtime::WatchReceiver as _, raft::AppendEntriesRequest};
 use tokio::time::timeout;
 
 use super::{
@@ -17,7 +18,7 @@ use crate::{
     base::ids::InstanceId,
     cluster::{
         membership::change::{Leading, transfer::end_lease},
-        rpc::{BootstrapAnswer, Change, Response, RpcRequest},
+        rpc::{AppendEntriesResponse, BootstrapAnswer, Change, Response, RpcRequest, VoteRequest},
         state::{gate, lease::LEASE, progress::Progress},
     },
     registry::{BatchId, Command},
@@ -97,15 +98,16 @@ impl Service {
         self.observe_leader(&rpc);
         self.options.contact.record_heartbeat();
         let (raft, vote, is_heartbeat) = (&self.options.raft, rpc.vote, rpc.entries.is_empty());
-        let mut handling = pin!(raft.append_entries(without_later_commit(rpc)));
-        let response = match timeout(HEARTBEAT_WAIT, &mut handling).await {
+        let mut results = pin!(raft.stream_append(stream::iter([without_later_commit(rpc)])));
+        let response = match timeout(HEARTBEAT_WAIT, results.next()).await {
             Ok(response) => response,
             Err(_) if is_heartbeat && vote >= raft.metrics().borrow_watched().vote => {
-                Ok(AppendEntriesResponse::Success)
+                return Response::AppendEntries(AppendEntriesResponse::Success);
             }
-            Err(_) => handling.await,
+            Err(_) => results.next().await,
         };
-        response.map_or_else(failed, Response::AppendEntries)
+        let Some(Ok(result)) = response else { return failed(ServeError::Stopped) };
+        Response::AppendEntries(result.into())
     }
 
     /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry
@@ -134,7 +136,7 @@ impl Service {
     ///
     /// Once openraft's lease has been ended, it stays ended for the whole term. So this instance's
     /// own lease decides whether a leader that is heard again is protected again.
-    async fn pre_vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
+    async fn pre_vote(&self, rpc: VoteRequest) -> Response {
         let ServiceOptions { raft, greeter, contact, .. } = &self.options;
         let vote = raft.metrics().borrow_watched().vote;
         let leader = InstanceId(vote.leader_id.node_id);
@@ -149,7 +151,7 @@ impl Service {
             return failed(fatal);
         }
         let protects = has_lease && is_protected && contact.leader_gone().is_none();
-        raft.pre_vote(rpc).await.map_or_else(failed, |mut response| {
+        raft.pre_vote(rpc.into()).await.map_or_else(failed, |mut response| {
             response.vote_granted &= !protects;
             Response::Vote(response)
         })
@@ -157,13 +159,13 @@ impl Service {
 
     /// Handles a vote request. A candidate whose vote is at least as new as ours delays our own
     /// campaign.
-    async fn vote(&self, rpc: VoteRequest<TypeConfig>) -> Response {
+    async fn vote(&self, rpc: VoteRequest) -> Response {
         let (raft, vote) = (&self.options.raft, rpc.vote);
         self.record_vote(&vote);
         if vote >= raft.metrics().borrow_watched().vote {
             self.options.contact.record_candidate();
         }
-        match raft.vote(rpc).await {
+        match raft.vote(rpc.into()).await {
             Ok(answer) => {
                 if answer.vote_granted {
                     self.options.greeter.acknowledged().note(Progress::of_vote(vote));

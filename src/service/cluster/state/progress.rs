@@ -36,8 +36,10 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Progress {
     /// The vote.
+    #[serde(with = "crate::storage::raft_codec")]
     pub vote: Vote,
     /// The log id; `None` before the first entry.
+    #[serde(with = "crate::storage::raft_codec")]
     pub last: Option<LogId>,
 }
 

@@ -2,9 +2,7 @@
 //! The defects need rare timing, so each test sends the leader's requests itself.
 
 use openraft::{
-    async_runtime::WatchReceiver as _,
-    entry::RaftEntry as _,
-    raft::{AppendEntriesRequest, AppendEntriesResponse},
+    async_runtime::WatchReceiver as _, entry::RaftEntry as _, raft::AppendEntriesRequest,
 };
 use tokio::time::timeout;
 
@@ -12,7 +10,7 @@ use super::*;
 use crate::{
     cluster::{
         handshake::verified::VerifiedTransport,
-        rpc::{Link, Response, RpcRequest, snapshot},
+        rpc::{AppendEntriesResponse, Link, Response, RpcRequest, snapshot},
     },
     storage::{
         SnapshotFile,

@@ -77,6 +77,7 @@ impl fmt::Debug for dyn OpenImage {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stamp {
     /// The log position of the registry.
+    #[serde(with = "crate::storage::raft_codec")]
     pub at: SnapshotMeta,
     /// The registry's metadata, which is all its state outside the records.
     pub meta: Meta,

@@ -16,7 +16,10 @@ use crate::{
         },
     },
     registry::Serial,
-    storage::raft_types::{LeaderId, LogId},
+    storage::{
+        raft_codec,
+        raft_types::{LeaderId, LogId},
+    },
 };
 
 /// Decodes one value that fills `bytes`.
@@ -38,12 +41,14 @@ pub(super) type Position = SnapshotMeta<LeaderId, u64, Member>;
 #[derive(Deserialize)]
 pub(super) struct SnapshotHeader {
     pub(super) cluster: ClusterId,
+    #[serde(with = "raft_codec")]
     pub(super) at: Position,
     pub(super) meta: Meta,
 }
 
 #[derive(Deserialize)]
 pub(super) struct Entry {
+    #[serde(with = "raft_codec")]
     pub(super) log_id: LogId,
     pub(super) payload: Payload,
 }
@@ -52,7 +57,7 @@ pub(super) struct Entry {
 pub(super) enum Payload {
     Blank,
     Normal(Proposal),
-    Membership(Membership<u64, Member>),
+    Membership(#[serde(with = "raft_codec")] Membership<u64, Member>),
 }
 
 #[derive(Debug, Deserialize)]

@@ -15,6 +15,7 @@ use crate::{
     registry::{Image, Meta, Record, Registry, Serial, Table},
     storage::{
         error::Unusable,
+        raft_codec::Coded,
         raft_types::{Entry, SnapshotMeta},
         real_disk::RealDisk,
     },
@@ -72,7 +73,7 @@ fn coded() {
     // The memory limit allows for serde, which preallocates up to 1 MiB for a list.
     let corpus = crate::golden::all_of("storage.txt");
     Target::new("coded", 2 << 20).with(corpus).run(20_000, |input, _| {
-        let is_log = decodes::<Entry>(input) | decodes::<SnapshotMeta>(input);
+        let is_log = decodes::<Coded<Entry>>(input) | decodes::<Coded<SnapshotMeta>>(input);
         is_log | decodes::<(Serial, Record)>(input) | decodes::<Meta>(input)
     });
 }

@@ -10,6 +10,7 @@ pub(in crate::storage) struct Header {
     /// The cluster.
     pub(in crate::storage) cluster: ClusterId,
     /// The last entry that the snapshot covers, and the members at that entry.
+    #[serde(with = "crate::storage::raft_codec")]
     pub(in crate::storage) at: SnapshotMeta,
     /// The registry's metadata, which is all its state outside the records.
     pub(in crate::storage) meta: Meta,

@@ -19,6 +19,7 @@ use crate::{
     storage::{
         self, ClusterId, RealDisk, Stores,
         disk::Disk as _,
+        raft_codec::Coded,
         raft_types::{Entry, Member, Vote},
     },
 };
@@ -192,12 +193,12 @@ async fn a_directory_and_a_backup_of_the_first_rules_version_are_read() {
 fn golden_bytes_of_entries_and_records() {
     let mut page = golden::Page::open("storage.txt");
     for entry in entries(StoreId(7)).into_iter().take(7) {
-        page.holds(&format!("entry-{}", entry.log_id.index), &entry);
+        page.holds(&format!("entry-{}", entry.log_id.index), &Coded(entry));
     }
     for (name, command) in samples::commands() {
         let batch = Some(samples::batch());
         let proposal = Proposal { at: Timestamp(70_000), batch, commands: vec![command] };
-        page.holds(&format!("entry-{name}"), &EntryPayload::<_, u64, Member>::Normal(proposal));
+        page.holds(&format!("entry-{name}"), &Coded(EntryPayload::Normal(proposal)));
     }
     for (name, record) in samples::records() {
         page.holds(&format!("record-{name}"), &(Serial(300), record));
@@ -208,6 +209,6 @@ fn golden_bytes_of_entries_and_records() {
         storage::state_machine::apply_to(&mut registry, &mut at, entry);
     }
     page.holds("meta", &registry.image().meta);
-    page.holds("position", &at);
+    page.holds("position", &Coded(at));
     page.close();
 }

@@ -5,7 +5,10 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     base::codec::{self, Undecodable},
-    storage::raft_types::{Entry, LogId},
+    storage::{
+        raft_codec::Coded,
+        raft_types::{Entry, LogId},
+    },
 };
 
 /// The format of a log.
@@ -46,8 +49,8 @@ impl WalFormat {
     pub(super) fn log_id(self, entry: &[u8]) -> Result<LogId, Undecodable> {
         match self {
             // Decode only the id, which is the first field. The migration decodes the old payload.
-            Self::Unversioned => self.decode(entry),
-            Self::Current => self.decode(entry).map(|entry: Entry| entry.log_id),
+            Self::Unversioned => self.decode(entry).map(|Coded(id)| id),
+            Self::Current => self.decode(entry).map(|Coded::<Entry>(entry)| entry.log_id),
         }
     }
 }

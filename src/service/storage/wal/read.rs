@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     base::codec,
-    storage::{disk::DiskFile, fault::DiskFault, raft_types::Entry},
+    storage::{disk::DiskFile, fault::DiskFault, raft_codec::Coded, raft_types::Entry},
 };
 
 /// The sources for a range of entries: extents on disk, followed by cached entries.
@@ -42,7 +42,9 @@ impl Plan {
         seal: &Seal,
         bytes_max: usize,
     ) -> Result<Vec<Entry>, DiskFault> {
-        let decode = |bytes: &[u8]| codec::decode(bytes).expect("this log encoded its entries");
+        let decode = |bytes: &[u8]| {
+            codec::decode::<Coded<_>>(bytes).expect("this log encoded its entries").0
+        };
         self.read_with(seal, bytes_max, decode)
     }
 

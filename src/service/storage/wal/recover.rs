@@ -17,6 +17,7 @@ use super::{
 use crate::storage::{
     ErrorSource, LogError,
     disk::{Access, Disk},
+    raft_codec::Coded,
     raft_types::LogId,
 };
 
@@ -240,7 +241,7 @@ fn replay_frame(
         if first > log.end() && !log.may_begin_anywhere() {
             return Err(format!("the log restarts at {first} and ends at {}", log.end()).into());
         }
-        let last = format.decode(&frame.body)?;
+        let Coded(last) = format.decode(&frame.body)?;
         log.wrote_restart(first, last, header.frame_bytes(), frame.sum);
         return Ok(());
     }

@@ -72,8 +72,10 @@ pub(super) struct SavedState {
     /// The store id, chosen at random when the log was created.
     pub(super) store: Id,
     /// The last saved vote.
+    #[serde(with = "crate::storage::raft_codec")]
     pub(super) vote: Option<Vote>,
     /// The last entry purged.
+    #[serde(with = "crate::storage::raft_codec")]
     pub(super) purged: Option<LogId>,
     /// First index of each segment of the log, in order.
     pub(super) segments: Vec<u64>,

@@ -33,6 +33,7 @@ use crate::{
     storage::{
         disk::{Disk, DiskFile, stall::StallMonitor, worker::Worker},
         fault::{DiskFault, FaultReporter},
+        raft_codec::RaftCodec as _,
         raft_types::{LogId, Vote},
     },
     telemetry::metrics::Metrics,
@@ -303,7 +304,7 @@ impl LogWriter {
         let chain = self.shared.lock().current().chain;
         let mut bytes = Vec::new();
         let mut frame = FrameBuilder::new(&mut bytes, first);
-        frame.restart(&codec::encode(&last));
+        frame.restart(&codec::encode(&last.fields()));
         let chain = frame.finish(&self.shared.seal, offset, chain);
         self.write_frames(&*file, &bytes, offset, 0)?;
         self.shared.lock().wrote_restart(first, last, bytes.len() as u64, chain);

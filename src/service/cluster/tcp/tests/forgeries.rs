@@ -24,7 +24,7 @@ use crate::{
 /// Returns a vote request with a huge term, which would depose any leader if it were accepted.
 fn greatest_vote(node: u64) -> Vec<u8> {
     let rpc = openraft::raft::VoteRequest::new(Vote::new(1 << 63, node), None);
-    frame::encode(1, &RpcRequest::Vote(rpc)).unwrap()
+    frame::encode(1, &RpcRequest::Vote(rpc.into())).unwrap()
 }
 
 /// Returns the facts of a member without data.
@@ -242,7 +242,7 @@ async fn an_instance_is_let_in_under_its_own_name_only() {
     // A valid request still gets a response afterwards.
     let mut stream = tls().await;
     let rpc = openraft::raft::VoteRequest::new(Vote::new(0, 2), None);
-    let request = frame::encode(5, &RpcRequest::Vote(rpc)).unwrap();
+    let request = frame::encode(5, &RpcRequest::Vote(rpc.into())).unwrap();
     stream.write_all(&[hello(name(2), 1), request].concat()).await.unwrap();
     hello::receive(&mut stream).await.unwrap();
     let answer = within("an answer", RpcFrameReader::new(stream).next()).await.unwrap().unwrap();
@@ -283,7 +283,7 @@ async fn an_unauthenticated_flood_does_not_lock_out_members() {
     );
     assert!(slow.try_read(&mut [0]).is_err_and(|it| it.kind() == io::ErrorKind::WouldBlock));
     let rpc = openraft::raft::VoteRequest::new(Vote::new(0, 2), None);
-    early.write_all(&frame::encode(5, &RpcRequest::Vote(rpc)).unwrap()).await.unwrap();
+    early.write_all(&frame::encode(5, &RpcRequest::Vote(rpc.into())).unwrap()).await.unwrap();
     let answer = within("an answer", RpcFrameReader::new(early).next()).await.unwrap().unwrap();
     assert_eq!(answer.id, 5);
     drop(introduced().await);

@@ -13,8 +13,8 @@ use crate::{
 
 type LeaderId = openraft::type_config::alias::LeaderIdOf<TypeConfig>;
 
-fn vote_request() -> VoteRequest<TypeConfig> {
-    VoteRequest::new(Vote::new(9, 2), Some(LogId::new(LeaderId::new_committed(8, 2), 99)))
+fn vote_request() -> crate::cluster::rpc::VoteRequest {
+    VoteRequest::new(Vote::new(9, 2), Some(LogId::new(LeaderId::new_committed(8, 2), 99))).into()
 }
 
 fn entries() -> RpcRequest {
