@@ -97,7 +97,9 @@ impl<N: Node + Serialize + DeserializeOwned> RaftCodec for Membership<u64, N> {
 }
 
 /// The last field is an unused snapshot id.
-impl<N: Node + Serialize + DeserializeOwned> RaftCodec for SnapshotMeta<LeaderId, u64, N> {
+impl<N: Node + Serialize + DeserializeOwned> RaftCodec
+    for SnapshotMeta<LeaderId, Membership<u64, N>>
+{
     type Fields = (Coded<Option<LogId>>, Coded<Option<LogId>>, Coded<Membership<u64, N>>, String);
 
     fn fields(&self) -> impl Serialize {

@@ -26,13 +26,11 @@ pub(super) fn config(quorum_loss_probe: Option<Duration>) -> Result<Config, Clus
         enable_tick: false,
         election_timeout_min: ms(VOTE_TTL),
         election_timeout_max: ms(LEASE),
-        // A leader without a quorum pauses its heartbeats. Otherwise the followers that it still
-        // reaches would never vote for another candidate.
+        // A leader without a quorum pauses its heartbeats and entries. Otherwise the followers that
+        // it still reaches would never vote for another candidate.
         quorum_loss_probe_interval: quorum_loss_probe.map(ms),
         enable_pre_vote: Some(true),
-        // A restarted leader must be elected again. A power cut may have removed entries from its
-        // log that followers hold, and in its old term it would write different entries at the same
-        // indexes.
+        // A restarted leader would campaign at once, before its store is verified.
         enable_leader_restore: Some(false),
         max_payload_entries: 64,
         // openraft counts only entries, so `housekeeping` decides when to take a snapshot and how

@@ -1,9 +1,7 @@
 //! Pipelined heartbeats to one member.
 //!
-//! openraft keeps one heartbeat in flight and cancels it after one interval, so by itself it never
-//! sees a response from a member that is further away. A longer timeout would not be enough: with
-//! one heartbeat in flight, the last acknowledged heartbeat gets two round trips and an interval
-//! old, which at 300 ms is more than the lease.
+//! openraft keeps only one heartbeat in flight. The last acknowledged heartbeat then gets two round
+//! trips and an interval old, which at 300 ms is more than the lease.
 //!
 //! So a request stays in flight here when openraft's call returns, and a later call reports its
 //! response. The leader's lease thus runs from the arrival of a response, not from the sending of
@@ -19,7 +17,7 @@ use std::{
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use tokio::time::timeout_at;
 
 use crate::{
@@ -60,7 +58,7 @@ impl HeartbeatPipeline {
         link: Arc<Link>,
         rpc: AppendEntriesRequest<TypeConfig>,
         wait: Duration,
-    ) -> Result<StreamAppendResult<TypeConfig>, CallError> {
+    ) -> Result<AppendResult<TypeConfig>, CallError> {
         debug_assert!(rpc.entries.is_empty(), "only their own response acknowledges entries");
         let current = SentHeartbeat { at: clock::now(), vote: rpc.vote, previous: rpc.prev_log_id };
         self.in_flight.push(Box::pin(async move {
@@ -88,7 +86,7 @@ impl SentHeartbeat {
         self,
         response: Response,
         current: Self,
-    ) -> Result<StreamAppendResult<TypeConfig>, CallError> {
+    ) -> Result<AppendResult<TypeConfig>, CallError> {
         let Response::AppendEntries(response) = response else { return Err(CallError::Mismatched) };
         // openraft attributes a conflict to the log id of the current heartbeat.
         let conflict_at = self.previous.filter(|_| self.previous == current.previous);
@@ -98,7 +96,7 @@ impl SentHeartbeat {
 
 #[cfg(test)]
 mod tests {
-    use openraft::raft::StreamAppendError;
+    use openraft::raft::AppendError;
     use tokio::{
         io::{AsyncWriteExt as _, DuplexStream},
         time::sleep,
@@ -117,8 +115,7 @@ mod tests {
     };
 
     const WAIT: Duration = Duration::from_millis(75);
-    const NO_RESPONSE: Result<StreamAppendResult<TypeConfig>, CallError> =
-        Err(CallError::Late(WAIT));
+    const NO_RESPONSE: Result<AppendResult<TypeConfig>, CallError> = Err(CallError::Late(WAIT));
 
     fn at(index: u64) -> LogId {
         LogId::new(LeaderId { term: 1, node_id: 1 }, index)
@@ -134,7 +131,7 @@ mod tests {
             Self(HeartbeatPipeline::default(), Arc::new(link), member)
         }
 
-        async fn send(&mut self, index: u64) -> Result<StreamAppendResult<TypeConfig>, CallError> {
+        async fn send(&mut self, index: u64) -> Result<AppendResult<TypeConfig>, CallError> {
             let rpc = AppendEntriesRequest {
                 vote: Vote::new_committed(1, 1),
                 prev_log_id: Some(at(index)),
@@ -172,9 +169,9 @@ mod tests {
         let vote = Vote::new(2, 2);
         it.respond(2, HigherVote(vote)).await;
         it.respond(1, Success).await;
-        assert_eq!(it.send(5).await, Ok(Err(StreamAppendError::HigherVote(vote))));
+        assert_eq!(it.send(5).await, Ok(Err(AppendError::HigherVote(vote))));
         it.respond(3, Conflict).await;
-        assert_eq!(it.send(5).await, Ok(Err(StreamAppendError::Conflict(at(5)))));
+        assert_eq!(it.send(5).await, Ok(Err(AppendError::Conflict { log_id: at(5), hint: None })));
         it.respond(4, Conflict).await;
         assert_eq!(it.send(6).await, Err(CallError::Mismatched));
     }

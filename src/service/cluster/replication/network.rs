@@ -19,7 +19,7 @@ use openraft::{
     errors::{RPCError, ReplicationClosed, StreamingError},
     network::RPCOption,
     raft::{
-        AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+        AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
         TransferLeaderResponse, VoteRequest, VoteResponse,
     },
     type_config::alias::SnapshotOf,
@@ -377,7 +377,7 @@ impl RaftNetworkV2<TypeConfig> for MemberClient {
         &mut self,
         _: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         unreachable!("openraft calls this only from its own `stream_append`, which is replaced")
     }
 

@@ -13,7 +13,7 @@ use futures_util::{
 };
 use openraft::{
     errors::RPCError,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tokio::task::yield_now;
 
@@ -42,9 +42,8 @@ const ENTRIES_IN_FLIGHT_MAX: usize = 512;
 /// request fits into TCP's initial window, and so takes no longer than the check.
 const CHECKED_BYTES_MIN: usize = TRANSFER_STEP_BYTES / 4;
 
-pub(in crate::cluster) type AppendResult =
-    Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
-pub(in crate::cluster) type AppendResults<'s> = BoxStream<'s, AppendResult>;
+pub(in crate::cluster) type AppendReply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(in crate::cluster) type AppendResults<'s> = BoxStream<'s, AppendReply>;
 
 /// The AppendEntries requests in flight, whose responses arrive in order.
 pub(in crate::cluster) struct Pipeline {
@@ -94,7 +93,7 @@ impl Pipeline {
     }
 
     /// Waits for the next response, and sends new requests meanwhile.
-    async fn next(&mut self) -> Option<AppendResult> {
+    async fn next(&mut self) -> Option<AppendReply> {
         while self.input.is_some() || !self.in_flight.is_empty() {
             let room = self.in_flight.len() < APPENDS_IN_FLIGHT_MAX
                 && (self.entries_in_flight < ENTRIES_IN_FLIGHT_MAX || self.in_flight.is_empty());
@@ -179,8 +178,8 @@ async fn check(
     if !matches!(before, Response::AppendEntries(AppendEntriesResponse::Success)) {
         return Ok(Some(before));
     }
-    // The pinned openraft responds to an empty request only when its whole log is synced, so a
-    // success acknowledges the entries up to `last`.
+    // A follower responds to an empty request only when its log is synced up to the entry that the
+    // request names, so a success acknowledges the entries up to `last`.
     let after = after.answer().await?;
     let lacks_entries = matches!(after, Response::AppendEntries(AppendEntriesResponse::Conflict));
     Ok((!lacks_entries).then_some(after))
@@ -190,10 +189,7 @@ async fn next_of<T>(input: &mut Option<BoxStream<'static, T>>) -> Option<T> {
     input.as_mut()?.next().await
 }
 
-fn append_result(
-    answer: Response,
-    sent: &Sent,
-) -> Result<StreamAppendResult<TypeConfig>, CallError> {
+fn append_result(answer: Response, sent: &Sent) -> Result<AppendResult<TypeConfig>, CallError> {
     let Response::AppendEntries(response) = answer else { return Err(CallError::Mismatched) };
     response.result(sent.previous, sent.last).ok_or(CallError::Mismatched)
 }
@@ -237,7 +233,7 @@ mod tests {
     /// Streams a hundred requests. The follower responds only when the window is full or the last
     /// request has arrived. Request number `special` gets `answer`, and every other request
     /// succeeds.
-    async fn stream(special: u64, answer: Response) -> Vec<AppendResult> {
+    async fn stream(special: u64, answer: Response) -> Vec<AppendReply> {
         let transport = Arc::new(Prepared::default());
         let (input, mut output) = tokio::io::split(transport.next());
         let far = async move {
@@ -289,7 +285,7 @@ mod tests {
         let conflict = || Response::AppendEntries(AppendEntriesResponse::Conflict);
         let results = stream(70, conflict()).await;
         assert_eq!(results.len(), 71);
-        assert!(matches!(&results[70], Ok(Err(openraft::raft::StreamAppendError::Conflict(_)))));
+        assert!(matches!(&results[70], Ok(Err(openraft::raft::AppendError::Conflict { .. }))));
         assert!(results[..70].iter().all(|result| matches!(result, Ok(Ok(_)))));
 
         // An impossible response and a reported failure both become RPC errors.

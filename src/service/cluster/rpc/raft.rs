@@ -1,8 +1,8 @@
 //! Raft's own messages, with an encoding that does not depend on openraft's version.
 
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
+    TransferLeaderRequest, TransferLeaderResponse, VoteResponse,
 };
 use serde::{Deserialize, Serialize};
 
@@ -26,13 +26,21 @@ pub struct VoteRequest {
 
 impl From<openraft::raft::VoteRequest<TypeConfig>> for VoteRequest {
     fn from(rpc: openraft::raft::VoteRequest<TypeConfig>) -> Self {
-        Self { vote: rpc.vote, last_log_id: rpc.last_log_id, is_transfer: rpc.leadership_transfer }
+        let is_transfer = rpc.leadership_transfer_from.is_some();
+        Self { vote: rpc.vote, last_log_id: rpc.last_log_id, is_transfer }
     }
 }
 
-impl From<VoteRequest> for openraft::raft::VoteRequest<TypeConfig> {
-    fn from(rpc: VoteRequest) -> Self {
-        Self { vote: rpc.vote, last_log_id: rpc.last_log_id, leadership_transfer: rpc.is_transfer }
+impl VoteRequest {
+    /// Returns openraft's request for a voter whose vote is `own`. The wire does not say which
+    /// leader began a transfer, so the voter takes it to be its own leader.
+    pub(in crate::cluster) fn for_voter(
+        self,
+        own: Vote,
+    ) -> openraft::raft::VoteRequest<TypeConfig> {
+        let Self { vote, last_log_id, is_transfer } = self;
+        let leadership_transfer_from = is_transfer.then_some(own);
+        openraft::raft::VoteRequest { vote, last_log_id, leadership_transfer_from }
     }
 }
 
@@ -56,22 +64,22 @@ impl AppendEntriesResponse {
         self,
         previous: Option<LogId>,
         last: Option<LogId>,
-    ) -> Option<StreamAppendResult<TypeConfig>> {
+    ) -> Option<AppendResult<TypeConfig>> {
         Some(match self {
             Self::Success => Ok(last),
             Self::PartialSuccess(matching) => Ok(matching),
-            Self::Conflict => Err(StreamAppendError::Conflict(previous?)),
-            Self::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+            Self::Conflict => Err(AppendError::Conflict { log_id: previous?, hint: None }),
+            Self::HigherVote(vote) => Err(AppendError::HigherVote(vote)),
         })
     }
 }
 
-impl From<StreamAppendResult<TypeConfig>> for AppendEntriesResponse {
-    fn from(result: StreamAppendResult<TypeConfig>) -> Self {
+impl From<AppendResult<TypeConfig>> for AppendEntriesResponse {
+    fn from(result: AppendResult<TypeConfig>) -> Self {
         match result {
             Ok(_) => Self::Success,
-            Err(StreamAppendError::Conflict(_)) => Self::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => Self::HigherVote(vote),
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
 }

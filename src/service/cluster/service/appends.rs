@@ -9,7 +9,7 @@ use futures_util::{
 use openraft::{
     async_runtime::WatchReceiver as _,
     errors::Fatal,
-    raft::{AppendEntriesRequest, StreamAppendResult},
+    raft::{AppendEntriesRequest, AppendResult},
 };
 use tokio::sync::mpsc;
 
@@ -41,7 +41,7 @@ pub(super) struct Appends<'a> {
 /// openraft's end of the stream. It ends at the first rejected request.
 struct AppendStream {
     requests: mpsc::Sender<AppendEntriesRequest<TypeConfig>>,
-    answers: BoxStream<'static, Result<StreamAppendResult<TypeConfig>, Fatal<TypeConfig>>>,
+    answers: BoxStream<'static, Result<AppendResult<TypeConfig>, Fatal<TypeConfig>>>,
 }
 
 impl AppendStream {

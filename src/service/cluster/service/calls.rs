@@ -3,11 +3,7 @@
 
 use std::{pin::pin, time::Duration};
 
-use futures_util::{
-    StreamExt as _,
-    future::BoxFuture,
-    stream::{self, FuturesUnordered},
-};
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use openraft::{async_runtime::WatchReceiver as _, raft::AppendEntriesRequest};
 use tokio::time::timeout;
 
@@ -88,9 +84,10 @@ impl Service {
     /// Handles a heartbeat. Entries use their own lane, and only there are acknowledgements
     /// recorded.
     ///
-    /// The pinned openraft responds only when all earlier entries are synced, so on slow disks the
-    /// leader would lose its lease. A heartbeat's response acknowledges no entry, and so need not
-    /// wait for the disk. Raft still handles the heartbeat after the wait has ended.
+    /// openraft responds only once the leader's vote is synced, and not while it truncates or
+    /// purges the log, so on slow disks a leader would get no lease. A heartbeat's response
+    /// acknowledges no entry, and so need not wait for the disk. Raft still handles the heartbeat
+    /// after the wait has ended.
     async fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Response {
         if let Err(fault) = self.check(&rpc) {
             return Response::Contradicted(fault.to_string());
@@ -98,16 +95,15 @@ impl Service {
         self.observe_leader(&rpc);
         self.options.contact.record_heartbeat();
         let (raft, vote, is_heartbeat) = (&self.options.raft, rpc.vote, rpc.entries.is_empty());
-        let mut results = pin!(raft.stream_append(stream::iter([without_later_commit(rpc)])));
-        let response = match timeout(HEARTBEAT_WAIT, results.next()).await {
+        let mut handling = pin!(raft.append_entries(without_later_commit(rpc)));
+        let response = match timeout(HEARTBEAT_WAIT, &mut handling).await {
             Ok(response) => response,
             Err(_) if is_heartbeat && vote >= raft.metrics().borrow_watched().vote => {
                 return Response::AppendEntries(AppendEntriesResponse::Success);
             }
-            Err(_) => results.next().await,
+            Err(_) => handling.await,
         };
-        let Some(Ok(result)) = response else { return failed(ServeError::Stopped) };
-        Response::AppendEntries(result.into())
+        response.map_or_else(failed, |result| Response::AppendEntries(result.into()))
     }
 
     /// Writes a forwarded proposal. It may wait behind many entries on a thin line, and a retry
@@ -130,9 +126,9 @@ impl Service {
 
     /// Handles a pre-vote request.
     ///
-    /// A leader without a quorum pauses its heartbeats, so that its remaining followers can elect
-    /// another leader. But its entries renew their leases too, and behind a thin link they keep
-    /// arriving for many seconds. So entries alone protect a leader only if it reports a quorum.
+    /// A leader without a quorum falls silent, so that its remaining followers can elect another
+    /// leader. But behind a thin link, the entries in its socket buffers renew their leases for
+    /// many seconds. So entries alone protect a leader only if it reports a quorum.
     ///
     /// Once openraft's lease has been ended, it stays ended for the whole term. So this instance's
     /// own lease decides whether a leader that is heard again is protected again.
@@ -151,7 +147,7 @@ impl Service {
             return failed(fatal);
         }
         let protects = has_lease && is_protected && contact.leader_gone().is_none();
-        raft.pre_vote(rpc.into()).await.map_or_else(failed, |mut response| {
+        raft.pre_vote(rpc.for_voter(vote)).await.map_or_else(failed, |mut response| {
             response.vote_granted &= !protects;
             Response::Vote(response)
         })
@@ -165,7 +161,12 @@ impl Service {
         if vote >= raft.metrics().borrow_watched().vote {
             self.options.contact.record_candidate();
         }
-        match raft.vote(rpc.into()).await {
+        // The metrics show a vote only once it is synced.
+        let own = match raft.with_raft_state(|state| *state.vote_ref()).await {
+            Ok(own) => own,
+            Err(fatal) => return failed(fatal),
+        };
+        match raft.vote(rpc.for_voter(own)).await {
             Ok(answer) => {
                 if answer.vote_granted {
                     self.options.greeter.acknowledged().note(Progress::of_vote(vote));

@@ -269,7 +269,7 @@ impl Drop for ConnectionGauge {
 
 /// Removes a commit index that belongs to a later leader than the request's vote.
 ///
-/// The pinned openraft can send such a request if the sender is elected again while a replication
+/// A leader of release 0.7.0 can send such a request if it is elected again while a replication
 /// task of its earlier term still runs. A follower in that earlier term would then apply all the
 /// entries that it has from that term, including entries that were overwritten since.
 fn without_later_commit(

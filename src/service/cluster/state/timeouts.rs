@@ -11,7 +11,7 @@ const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeouts of an instance's elections and leadership transfers.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// A leader without a quorum alternately pauses and sends its heartbeats, each for this long;
+    /// A leader without a quorum alternately pauses and resumes sending, each for this long;
     /// `None` if it never pauses. During a pause the leases of its remaining followers expire, so
     /// that they can elect a new leader together with the other voters.
     pub quiet_turn: Option<Duration>,

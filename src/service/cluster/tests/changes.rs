@@ -1,7 +1,7 @@
 //! Membership changes and leadership transfers: which succeed, which are refused, and their
 //! messages.
 
-use openraft::{ChangeMembers, RaftMetrics, async_runtime::WatchReceiver};
+use openraft::{ChangeMembers, EntryPayload, async_runtime::WatchReceiver};
 
 use super::*;
 use crate::{
@@ -13,7 +13,6 @@ use crate::{
         replication::proposer::{EntryWriter, WriteError, WrittenEntry},
     },
     registry::{BatchId, Rules, Verdict},
-    storage::raft_types::TypeConfig,
 };
 
 fn add(id: u64, at: &str) -> Change {
@@ -197,23 +196,14 @@ async fn a_new_leader_commits_an_entry_before_it_changes_the_membership() {
     tokio::join!(expect(leader, remove(3), true, &["instance 3 is no longer a member"]), unblock);
 }
 
-/// Interrupts the removal of a voter, which leaves the cluster in joint consensus.
+/// Writes the first half of a voter's removal, which leaves the cluster in joint consensus.
 async fn break_off_removal(leader: &Instance, id: u64) {
-    let mut states = leader.raft.metrics();
-    let removing = leader.raft.change_membership(ChangeMembers::RemoveVoters([id].into()), false);
-    let half = async {
-        let voters = |states: &RaftMetrics<TypeConfig>| {
-            states.membership_config.membership().get_joint_config().len()
-        };
-        while voters(&states.borrow_and_update()) == 1 {
-            states.changed().await.unwrap();
-        }
-    };
-    tokio::select! {
-        biased;
-        () = half => {}
-        done = removing => panic!("{done:?}"),
-    }
+    let current = leader.raft.metrics().borrow_watched().membership_config.clone();
+    let sets =
+        vec![current.voter_ids().collect(), current.voter_ids().filter(|it| *it != id).collect()];
+    let members: BTreeMap<_, _> = current.nodes().map(|(id, it)| (*id, it.clone())).collect();
+    let joint = openraft::Membership::new(sets, members).unwrap();
+    leader.raft.append_membership(joint, EntryPayload::Blank, []).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

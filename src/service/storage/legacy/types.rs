@@ -36,7 +36,7 @@ pub(super) struct Member {
 }
 
 /// The last entry that was applied, and the members at that entry.
-pub(super) type Position = SnapshotMeta<LeaderId, u64, Member>;
+pub(super) type Position = SnapshotMeta<LeaderId, Membership<u64, Member>>;
 
 #[derive(Deserialize)]
 pub(super) struct SnapshotHeader {

@@ -14,7 +14,7 @@ use crate::{
     storage::{
         DigestPoint, RealDisk, RegistryView, StateMachine, StateMachineOptions, digest,
         disk::files,
-        raft_types::{Entry, Member},
+        raft_types::{Entry, Member, Payload},
     },
 };
 
@@ -28,16 +28,16 @@ fn open(dir: &mut DataDir, log: LogEnds) -> (Opened, mpsc::Receiver<Applied>) {
     (StateMachine::open_with(dir, log, snapshots, options).unwrap(), receiver)
 }
 
-fn entry(index: u64, payload: EntryPayload<Proposal, u64, Member>) -> Entry {
+fn entry(index: u64, payload: Payload) -> Entry {
     Entry { log_id: log_id(index), payload }
 }
 
-fn members(ids: &[u64]) -> EntryPayload<Proposal, u64, Member> {
+fn members(ids: &[u64]) -> Payload {
     let ids = BTreeSet::from_iter(ids.iter().copied());
     EntryPayload::Membership(Membership::new_with_defaults(vec![ids], []))
 }
 
-fn nothing() -> EntryPayload<Proposal, u64, Member> {
+fn nothing() -> Payload {
     EntryPayload::Normal(Proposal { at: Timestamp(1), batch: None, commands: Vec::new() })
 }
 
@@ -75,7 +75,7 @@ async fn position_and_members_survive_a_restart() {
 }
 
 /// Returns a proposal with which client `number` joins the chain.
-fn join(number: u8) -> EntryPayload<Proposal, u64, Member> {
+fn join(number: u8) -> Payload {
     let socket = |port| Socket::parse(&format!("10.0.0.{number}:{port}")).unwrap();
     let (instance, incarnation) = (NODE, Incarnation(0));
     let connect = Command::Connect {

@@ -207,7 +207,8 @@ fn find(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> Option<bool> {
 }
 
 /// Returns whether the next change will drop this voter, because its removal was interrupted
-/// during joint consensus (section 4.3 of the Raft dissertation).
+/// during joint consensus (section 4.3 of the Raft dissertation). Only leaders up to release 0.7.0
+/// remove a voter in two steps, but their logs remain.
 pub(in crate::cluster) fn is_leaving(raft: &Raft<TypeConfig, StateMachine>, id: u64) -> bool {
     let states = raft.metrics();
     let membership = &states.borrow_watched().membership_config;
@@ -252,9 +253,11 @@ pub(in crate::cluster) async fn apply(
 ) -> Result<(), ChangeError> {
     let (me, deadline) = (*raft.node_id(), clock::now() + FIRST_CONTACT_TIMEOUT);
     let is_own_removal = matches!(&change, ChangeMembers::RemoveVoters(ids) if ids.contains(&me));
+    // Only a change of voters, even an empty one, ends the joint consensus that an interrupted
+    // removal has left.
+    let change = ChangeMembers::Batch(vec![change, ChangeMembers::AddVoterIds([].into())]);
     loop {
-        // A change may take two entries, and openraft requires the leader to still be a member when
-        // it writes the second entry.
+        // Such a leader would leave the cluster as a side effect of another change.
         if find(raft, me).is_none() || is_leaving(raft, me) && !is_own_removal {
             return Err(ChangeError::Refused(format!(
                 "the leader, instance {me}, is being removed; repeat this when another one leads"

@@ -1,8 +1,8 @@
 //! Transfers the leadership (section 3.10 of the Raft dissertation): the leader pauses its writes,
 //! waits until the successor has its whole log, and tells the successor to campaign at once.
 //!
-//! openraft has a call for this, but in the pinned version the leader never resumes if the transfer
-//! fails. So the leader's own Raft is not told of the transfer. It leads until it sees the
+//! openraft has a call for this, but if the transfer fails, the leader writes again only after an
+//! election. So the leader's own Raft is not told of the transfer. It leads until it sees the
 //! successor's higher term, and a failed transfer ends when the pause does.
 
 use std::time::Duration;
