@@ -10,7 +10,7 @@ pub(in crate::cluster) mod transfer;
 use std::time::Duration;
 
 use openraft::{
-    ChangeMembers, Precondition, Raft, ServerState,
+    ChangeMembers, Raft, ServerState,
     async_runtime::WatchReceiver,
     errors::{ChangeMembershipError, ClientWriteError, ForwardReason, RaftError},
 };
@@ -29,7 +29,7 @@ use crate::{
     },
     storage::{
         RegistryView, StateMachine,
-        raft_types::{LeaderId, Member, TypeConfig},
+        raft_types::{Member, TypeConfig},
     },
 };
 
@@ -229,24 +229,7 @@ fn leader_replaced() -> ChangeError {
     ChangeError::Unknown("the leader was replaced meanwhile".to_owned())
 }
 
-/// Returns this leader's id once it has committed an entry of its own, and `None` until then.
-///
-/// A membership change must wait for that, and the pinned openraft does not. An earlier leader may
-/// have left a different, uncommitted membership on other instances. Until this leader commits an
-/// entry, those instances can still win an election, with a quorum that need not overlap the
-/// quorum of the new membership.
-fn established_leader(
-    raft: &Raft<TypeConfig, StateMachine>,
-) -> Result<Option<LeaderId>, ChangeError> {
-    let states = raft.metrics();
-    let now = states.borrow_watched();
-    if now.state != ServerState::Leader {
-        return Err(leader_replaced());
-    }
-    let author = now.local_committed.map(|id| *id.committed_leader_id());
-    Ok(author.filter(|author| *author == now.vote.leader_id))
-}
-
+/// Changes the membership. Waits for a change in progress, and for a new leader to commit an entry.
 pub(in crate::cluster) async fn apply(
     raft: &Raft<TypeConfig, StateMachine>,
     change: ChangeMembers<u64, Member>,
@@ -263,13 +246,7 @@ pub(in crate::cluster) async fn apply(
                 "the leader, instance {me}, is being removed; repeat this when another one leads"
             )));
         }
-        let Some(committed_leader_id) = established_leader(raft)? else {
-            sleep(PAUSE).await;
-            continue;
-        };
-        // The check above is void if this instance is elected again before it appends an entry.
-        let same_leader = [Precondition::CommittedLeaderId { committed_leader_id }];
-        return match raft.change_membership_if(change.clone(), false, same_leader).await {
+        return match raft.change_membership(change.clone(), false).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_)
