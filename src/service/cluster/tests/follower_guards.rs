@@ -1,5 +1,5 @@
-//! A follower's guards against defects of the pinned openraft (`proto-docs/internals/openraft.md`).
-//! The defects need rare timing, so each test sends the leader's requests itself.
+//! A follower's handling of requests that a leader sends only with rare timing, so each test sends
+//! them itself.
 
 use openraft::{
     async_runtime::WatchReceiver as _, entry::RaftEntry as _, raft::AppendEntriesRequest,
@@ -100,13 +100,16 @@ async fn a_commit_index_from_a_later_term_than_its_request_is_ignored() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_snapshot_that_ends_inside_the_log_commits_the_entries_instead() {
+async fn a_snapshot_that_ends_inside_the_log_keeps_the_later_entries() {
     let cluster = IsolatedFollower::start().await;
     let (file, end) = cluster.newer_snapshot().await;
     cluster.append(Lane::Append, end.index + 2, None).await;
     cluster.send(&file).await;
-    until("the entries are applied", || cluster.applied() == end).await;
-    assert_eq!(cluster.follower().view().installed(), 0);
+    until("the snapshot is applied", || cluster.applied() == end).await;
+    assert_eq!(cluster.follower().view().installed(), 1);
+    let last = LogId::new(cluster.vote.leader_id, end.index + 2);
+    cluster.append(Lane::Append, cluster.last.index, Some(last)).await;
+    until("the later entries are applied", || cluster.applied() == last).await;
 }
 
 #[tokio::test(start_paused = true)]
