@@ -297,15 +297,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let mut entries =
-            self.read(start, end, self.sizes.read_bytes.min(TRANSFER_STEP_BYTES)).await?;
-        // openraft may purge while a replication task that it has closed still reads. That task
-        // would send the remaining entries as if they began at `start`, and the follower would
-        // exit over the gap. For an empty result it sends a heartbeat instead.
-        if entries.first().is_some_and(|first| first.log_id.index != start) {
-            entries.clear();
-        }
-        Ok(entries)
+        self.read(start, end, self.sizes.read_bytes.min(TRANSFER_STEP_BYTES)).await
     }
 
     /// Reads in batches, so that the replay after a restart does not load the whole log into

@@ -279,7 +279,7 @@ async fn a_file_in_blobs_makes_an_image_worthless() {
     model.assert_was(&restored, "from the snapshot");
 }
 
-/// openraft treats the store as broken if its snapshot ends before the log begins.
+/// A follower could not continue from a snapshot that ends before the log begins.
 #[tokio::test]
 async fn a_snapshot_with_a_gap_to_the_log_is_not_offered() {
     let (temp, _) = filled(TestRng::new(), 60, 20).await;

@@ -32,17 +32,6 @@ async fn openrafts_suite_passes() {
 }
 
 #[tokio::test]
-async fn a_read_for_replication_never_skips_purged_entries() {
-    let dir = TempDir::new().unwrap();
-    let mut store = open(Arc::new(RealDisk), &dir.path().join("raft"), false).unwrap();
-    append(&mut store, (0..6).map(|index| entry(1, index, 40)).collect()).await.unwrap();
-    let mut reader = store.get_log_reader().await;
-    store.purge(log_id(1, 2)).await.unwrap();
-    assert!(reader.limited_get_log_entries(2, 6).await.unwrap().is_empty());
-    assert_eq!(reader.limited_get_log_entries(3, 6).await.unwrap()[0].log_id, log_id(1, 3));
-}
-
-#[tokio::test]
 async fn what_was_written_is_there_after_a_restart() {
     let dir = TempDir::new().unwrap();
     let dir = dir.path().join("raft");
