@@ -5,8 +5,6 @@
 //! tokio's watch channel wakes its receivers in random order, so openraft gets an ordered channel
 //! ([`watch`]). The tasks of each simulated instance form a [`Process`], which can be paused and
 //! killed.
-//!
-//! In production too, vote requests get a longer timeout than openraft's ([`VOTE_MAX`]).
 
 mod sim;
 pub mod watch;
@@ -18,16 +16,6 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 
 pub use sim::{Process, ProcessTask, spawn};
-
-/// The timeout of a vote request, as configured in openraft. openraft uses the same setting as the
-/// minimum election timeout, which is a lower bound of the leader's lease, so a larger value would
-/// delay every failover. It also applies to a leadership transfer request, but there the network's
-/// shorter timeout expires first.
-pub const VOTE_TTL: Duration = Duration::from_millis(601);
-
-/// The effective timeout of a vote request. It is long because the voter syncs its disk before it
-/// answers. A late answer is harmless: the candidate ignores it if the term has changed.
-pub const VOTE_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the number of worker threads: half of the CPU cores. The disk threads and the kernel's
 /// network processing keep the other half busy. Also, waking a task on a running thread is much
@@ -85,8 +73,8 @@ pub async fn spawn_blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// [`TokioRuntime`], with a longer timeout for vote requests and an ordered watch channel. In a
-/// simulation, its randomness is seeded and its blocking work runs inline.
+/// [`TokioRuntime`], with an ordered watch channel. In a simulation, its randomness is seeded and
+/// its blocking work runs inline.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -124,9 +112,6 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        // Extend openraft's timeout for vote requests, which is recognised by its unusual value.
-        // The network layer still applies its own timeouts.
-        let duration = if duration == VOTE_TTL { VOTE_MAX } else { duration };
         TokioRuntime::timeout(duration, future)
     }
 

@@ -1,8 +1,7 @@
 //! Decides when this instance campaigns for leadership.
 //!
-//! openraft would use a timer of fixed length that also limits how long a vote may take, so a
-//! cluster whose disks need longer for two syncs would never elect a leader again. That timer is
-//! off, and the timeout here adapts to the disk.
+//! openraft would use a timer of fixed length, so a cluster whose disks need longer for two syncs
+//! would never elect a leader again. That timer is off, and the timeout here adapts to the disk.
 //!
 //! A voter campaigns once the last leader's lease has expired and a random jitter has passed, so
 //! that two voters seldom campaign together (section 5.2 of the Raft paper). Two candidates collide
@@ -35,19 +34,14 @@ use super::{
     local_member::{LocalMember, is_leader, is_sole_voter},
 };
 use crate::{
-    base::{
-        backoff::Backoff,
-        clock,
-        ids::InstanceId,
-        log,
-        runtime::{Runtime, VOTE_MAX},
-    },
+    base::{backoff::Backoff, clock, ids::InstanceId, log, runtime::Runtime},
     cluster::{
         replication::proposer::WriteError,
         state::{
             connectivity::PeerReport,
             lease::{LEASE, LeaderLease},
             ticker::Ticker,
+            timeouts::VOTE_MAX,
         },
     },
     storage::StallMonitor,

@@ -5,10 +5,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 
 use super::error::ClusterError;
-use crate::{
-    base::runtime::VOTE_TTL,
-    cluster::state::{lease::LEASE, ticker::LOOK_EVERY},
-};
+use crate::cluster::state::{lease::LEASE, ticker::LOOK_EVERY};
 
 fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).expect("a short time")
@@ -19,12 +16,13 @@ pub(super) fn config(quorum_loss_probe: Option<Duration>) -> Result<Config, Clus
         cluster_name: "emnetchain".to_owned(),
         // A heartbeat renews the lease as it arrives, so the lease may be shorter than a sync on a
         // busy disk. openraft's election timer is off and `election` decides when to campaign; to
-        // openraft the two timeouts only mean how long a vote may take and how long a lease holds.
+        // openraft the two timeouts only mean how long a successor may take to sync the log in a
+        // leadership transfer, and how long a lease holds.
         heartbeat_interval: ms(LOOK_EVERY),
         enable_elect: false,
         // The tick would wake this instance fifty times a second; `heartbeats` replaces it.
         enable_tick: false,
-        election_timeout_min: ms(VOTE_TTL),
+        election_timeout_min: 601,
         election_timeout_max: ms(LEASE),
         // A leader without a quorum pauses its heartbeats and entries. Otherwise the followers that
         // it still reaches would never vote for another candidate.

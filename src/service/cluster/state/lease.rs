@@ -11,12 +11,12 @@ use openraft::{Instant as _, RaftMetrics};
 use tokio::sync::Notify;
 
 use crate::{
-    base::{clock, mutex, runtime::VOTE_TTL},
+    base::{clock, mutex},
     storage::raft_types::TypeConfig,
 };
 
-/// How long after a message from its leader a voter rejects other candidates. openraft requires it
-/// to exceed [`VOTE_TTL`], and it must stay below the failover target.
+/// How long after a message from its leader a voter rejects other candidates. It must stay below
+/// the failover target.
 pub const LEASE: Duration = Duration::from_millis(650);
 
 /// The leader presumes an instance dead after this long without a response. Its clients get the
@@ -31,8 +31,6 @@ pub(in crate::cluster) const FRESH: Duration = Duration::from_millis(500);
 /// cannot serve clients. This is longer than the lease plus the jitter of a first campaign on a
 /// fast disk.
 pub(in crate::cluster) const CUT_OFF_AFTER: Duration = Duration::from_millis(1500);
-
-const _: () = assert!(VOTE_TTL.as_millis() < LEASE.as_millis());
 
 /// The times at which this instance last heard from a leader and a candidate; clones share them.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::base::runtime::VOTE_MAX;
+/// The timeout of a vote request. It is long because the voter syncs its disk before it answers. A
+/// late answer is harmless: the candidate ignores it if the term has changed.
+pub(in crate::cluster) const VOTE_MAX: Duration = Duration::from_secs(10);
 
 /// A probe may have to connect first: four round trips with TLS, of up to 300 ms each.
 const TRANSFER_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
