@@ -181,6 +181,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
     ) -> Result<Vec<Entry>, io::Error> {
         let end = end.min(start + READ_MAX);
         let mut entries = self.reader.limited_get_log_entries(start, end).await?;
+        self.observers.witness.on_replication_read(start, &entries);
         if self.observers.witness.planted == Planted::EntriesChanged {
             entries.iter_mut().for_each(change);
         }

@@ -175,6 +175,14 @@ impl Witness {
         self.oracle.on_log_opened(self.instance, is_empty);
     }
 
+    /// Fails the run if the log was purged under a replication task. That task would send `entries`
+    /// as if they began at `start`, and the follower would exit over the gap.
+    pub(crate) fn on_replication_read(&self, start: u64, entries: &[Entry]) {
+        if entries.first().is_some_and(|first| first.log_id.index != start) && !self.is_over() {
+            self.oracle.fail(format!("S14: logs match: replication reads purged entry {start}"));
+        }
+    }
+
     /// Reports a vote that the instance has stored and is about to send.
     pub(crate) fn on_vote(&self, vote: &Vote) {
         if self.is_over() {
