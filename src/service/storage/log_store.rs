@@ -5,7 +5,6 @@
 //! truncating and purging return once durable.
 
 use std::{
-    collections::VecDeque,
     fmt::Debug,
     io, mem,
     ops::{Bound, RangeBounds},
@@ -13,7 +12,6 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::stream::{self, Stream};
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -298,27 +296,6 @@ impl RaftLogReader<TypeConfig> for LogReader {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         self.read(start, end, self.sizes.read_bytes.min(TRANSFER_STEP_BYTES)).await
-    }
-
-    /// Reads in batches, so that the replay after a restart does not load the whole log into
-    /// memory.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let (from, to) = bounds(&range);
-        let start = (self.clone(), from, VecDeque::new());
-        let steps = stream::try_unfold(start, move |(reader, mut from, mut ready)| async move {
-            if ready.is_empty() && from < to {
-                ready = VecDeque::from(reader.read(from, to, reader.sizes.read_bytes).await?);
-                from = ready.back().map_or(to, |last: &Entry| last.log_id.index + 1);
-            }
-            Ok(ready.pop_front().map(|entry| (entry, (reader, from, ready))))
-        });
-        Box::pin(steps)
     }
 }
 

@@ -14,7 +14,6 @@ use std::{
     sync::Arc,
 };
 
-use futures_util::StreamExt;
 use openraft::{
     EntryPayload, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -140,13 +139,11 @@ impl Model {
         Ok(model)
     }
 
-    /// Returns the contents of a store, and checks that streamed, single and limited reads return
+    /// Returns the contents of a store, and checks that single and limited reads return
     /// the same entries.
     async fn of_every_way(store: &mut LogStore) -> io::Result<Self> {
         let model = Self::of(store).await?;
         let mut reader = store.get_log_reader().await;
-        let streamed: Vec<_> = reader.entries_stream(0..model.end()).await.collect().await;
-        assert_eq!(streamed.into_iter().collect::<io::Result<Vec<_>>>()?, model.entries);
         for (number, entry) in model.entries.iter().enumerate() {
             let index = entry.log_id.index;
             let one = reader.try_get_log_entries(index..=index).await?;
