@@ -445,7 +445,8 @@ impl Process {
         queue: mpsc::Receiver<Queued>,
     ) -> Result<(), String> {
         let text = |error: &dyn std::error::Error| error.to_string();
-        let Stores { log, machine, view, inbox, guard, pulses, .. } = stores;
+        let Stores { log, mut machine, view, inbox, guard, pulses, .. } = stores;
+        machine.observer = Some(self.witness.clone());
         let (disk, witness) = (Arc::clone(&self.disk), Arc::clone(&self.witness));
         let planted = self.shared.planted;
         let store = match planted {

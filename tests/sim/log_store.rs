@@ -1,14 +1,13 @@
-//! Wraps the real Raft log, to report each appended entry, applied entry and vote to the instance's
-//! [`Witness`], and each durable write to its [`Disk`].
+//! Wraps the real Raft log, to report each appended entry and vote to the instance's [`Witness`],
+//! and each durable write to its [`Disk`].
 
-use std::{collections::VecDeque, fmt::Debug, io, ops::RangeBounds, sync::Arc};
+use std::{fmt::Debug, io, ops::RangeBounds, sync::Arc};
 
 use emnetchain_common::base::runtime;
 use emnetchain_service::storage::{
     LogReader as RealReader, LogStore as RealLog,
     raft_types::{Entry, LogId, TypeConfig, Vote},
 };
-use futures_util::stream::{self, Stream};
 use openraft::{
     EntryPayload, LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
@@ -186,31 +185,5 @@ impl RaftLogReader<TypeConfig> for LogReader {
             entries.iter_mut().for_each(change);
         }
         Ok(entries)
-    }
-
-    /// openraft reads the entries to apply through this stream. It applies each entry before it
-    /// reads the next, so each read reports the previous entry to the witness.
-    async fn entries_stream<RB>(
-        &mut self,
-        range: RB,
-    ) -> impl Stream<Item = Result<Entry, io::Error>> + OptionalSend
-    where
-        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
-    {
-        let entries = self.reader.try_get_log_entries(range).await.map(VecDeque::from);
-        let start = (Arc::clone(&self.observers.witness), entries, None);
-        let steps = stream::unfold(start, |(witness, mut entries, applied)| async move {
-            if let Some(applied) = applied {
-                witness.on_applied(&applied);
-            }
-            let next = match &mut entries {
-                Ok(entries) => Ok(entries.pop_front()?),
-                Err(error) => Err(io::Error::other(error.to_string())),
-            };
-            let applied = next.as_ref().ok().cloned();
-            let given = next.map(|entry| witness.alter_applied(entry));
-            Some((given, (witness, entries, applied)))
-        });
-        Box::pin(steps)
     }
 }

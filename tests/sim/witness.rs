@@ -1,7 +1,6 @@
-//! A witness observes one boot of an instance from inside. The Raft log shows the witness every
-//! appended or applied entry, and the witness reports the entry to the oracle. It also passes each
-//! entry's effects to the client sessions, in place of the service's dispatcher. Many planted bugs
-//! are injected here.
+//! A witness observes one boot of an instance from inside. It sees every appended or applied entry,
+//! and reports it to the oracle. It also passes each entry's effects to the client sessions, in
+//! place of the service's dispatcher. Many planted bugs are injected here.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +19,7 @@ use emnetchain_service::{
     },
     server::Outbox,
     storage::{
-        RegistryView,
+        ApplyObserver, RegistryView,
         raft_types::{Entry, LogId, Vote},
     },
 };
@@ -202,29 +201,6 @@ impl Witness {
         }
     }
 
-    /// Reports an applied entry, and passes its effects to the sessions. No later entry has been
-    /// applied yet.
-    pub(crate) fn on_applied(&self, entry: &Entry) {
-        if self.is_over() {
-            return;
-        }
-        let index = entry.log_id.index;
-        let (mut effects, mut notices) = (Vec::new(), Vec::new());
-        while let Ok(outcome) = self.effects.lock().unwrap().try_recv() {
-            effects.extend(outcome.effects);
-            notices.extend(outcome.deferred);
-        }
-        let view = self.view.get().expect("it sees the registry before it applies");
-        self.oracle.on_applied(self.instance, entry, view);
-        if !self.drops_effects(entry) && self.planted != Planted::AnswerBeforeCommit {
-            self.tell(index, self.local_effects(effects));
-            self.outbox.dispatch(&notices);
-        }
-        if let Some(incarnation) = self.open_incarnation() {
-            self.oracle.on_effects_done(self.instance, incarnation, index);
-        }
-    }
-
     fn tell(&self, index: u64, effects: Vec<Effect>) {
         for mut effect in effects {
             self.oracle.on_effect(self.instance, index, &effect);
@@ -334,9 +310,23 @@ impl Witness {
         state.paused_at = paused.then(now_ms);
     }
 
+    /// Planted bug: after a snapshot, disconnects the waiting unknown sockets on this replica
+    /// alone, as if the snapshot had omitted them.
+    fn forget_callers(&self, proposal: &mut Proposal) {
+        let view = self.view.get().expect("it sees the registry before it applies");
+        let forget =
+            |record: &Record| Some(Command::Disconnect { session: record.caller()?.ask.session });
+        let forgotten: Vec<Command> = view.read(|registry| {
+            registry.image().records.iter().filter_map(|(_, record)| forget(record)).collect()
+        });
+        proposal.commands.splice(0..0, forgotten);
+    }
+}
+
+impl ApplyObserver for Witness {
     /// Alters an entry before it is applied, for a planted bug or to corrupt the registry. Also
     /// counts the snapshots that were installed since the previous entry.
-    pub(crate) fn alter_applied(&self, mut entry: Entry) -> Entry {
+    fn before_apply(&self, mut entry: Entry) -> Entry {
         let follows = {
             let mut state = self.state.lock().unwrap();
             let next = entry.log_id.index + 1;
@@ -370,15 +360,26 @@ impl Witness {
         entry
     }
 
-    /// Planted bug: after a snapshot, disconnects the waiting unknown sockets on this replica
-    /// alone, as if the snapshot had omitted them.
-    fn forget_callers(&self, proposal: &mut Proposal) {
+    /// Reports an applied entry, and passes its effects to the sessions. No later entry has been
+    /// applied yet.
+    fn on_applied(&self, entry: &Entry) {
+        if self.is_over() {
+            return;
+        }
+        let index = entry.log_id.index;
+        let (mut effects, mut notices) = (Vec::new(), Vec::new());
+        while let Ok(outcome) = self.effects.lock().unwrap().try_recv() {
+            effects.extend(outcome.effects);
+            notices.extend(outcome.deferred);
+        }
         let view = self.view.get().expect("it sees the registry before it applies");
-        let forget =
-            |record: &Record| Some(Command::Disconnect { session: record.caller()?.ask.session });
-        let forgotten: Vec<Command> = view.read(|registry| {
-            registry.image().records.iter().filter_map(|(_, record)| forget(record)).collect()
-        });
-        proposal.commands.splice(0..0, forgotten);
+        self.oracle.on_applied(self.instance, entry, view);
+        if !self.drops_effects(entry) && self.planted != Planted::AnswerBeforeCommit {
+            self.tell(index, self.local_effects(effects));
+            self.outbox.dispatch(&notices);
+        }
+        if let Some(incarnation) = self.open_incarnation() {
+            self.oracle.on_effects_done(self.instance, incarnation, index);
+        }
     }
 }

@@ -89,7 +89,7 @@ pub use real_disk::RealDisk;
 pub use replica::RegistryView;
 pub use snapshot::{BackupFault, SnapshotDraft, SnapshotFile, SnapshotInbox};
 pub use start::LogEnds;
-pub use state_machine::{SnapshotBuilder, StateMachine, StateMachineOptions};
+pub use state_machine::{ApplyObserver, SnapshotBuilder, StateMachine, StateMachineOptions};
 
 use std::{panic::resume_unwind, path::Path, sync::Arc, thread};
 

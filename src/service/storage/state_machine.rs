@@ -81,6 +81,21 @@ impl StateMachineOptions {
     }
 }
 
+/// Lets the simulator check the registry after each entry, and plant bugs.
+pub trait ApplyObserver: Send + Sync {
+    /// Returns the entry to apply in place of `entry`.
+    fn before_apply(&self, entry: Entry) -> Entry;
+
+    /// Reports that `entry` is applied, and no later entry yet.
+    fn on_applied(&self, entry: &Entry);
+}
+
+impl std::fmt::Debug for dyn ApplyObserver {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("ApplyObserver")
+    }
+}
+
 /// The state machine through which openraft applies entries to the registry.
 #[derive(Debug)]
 pub struct StateMachine {
@@ -93,6 +108,8 @@ pub struct StateMachine {
     /// The index of the last log entry at startup. Entries up to this index are left out of the
     /// metrics, because the previous process or another instance has counted them.
     counted_through: Option<u64>,
+    /// Set only in a simulation.
+    pub observer: Option<Arc<dyn ApplyObserver>>,
     options: StateMachineOptions,
 }
 
@@ -146,8 +163,17 @@ impl StateMachine {
             snapshots: Arc::new(AssertUnwindSafe(snapshots.clone())),
         };
         let counted_through = log.last.map(|last| last.index);
-        let machine =
-            Self { replica, image, feed, snapshots, deadline, installed, counted_through, options };
+        let machine = Self {
+            replica,
+            image,
+            feed,
+            snapshots,
+            deadline,
+            installed,
+            counted_through,
+            observer: None,
+            options,
+        };
         Ok((machine, view, progress))
     }
 
@@ -263,7 +289,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let verdict = self.apply_entry(entry).await?;
+            let verdict = match self.observer.clone() {
+                None => self.apply_entry(entry).await?,
+                Some(observer) => {
+                    let verdict = self.apply_entry(observer.before_apply(entry.clone())).await?;
+                    observer.on_applied(&entry);
+                    verdict
+                }
+            };
             if let Some(responder) = responder {
                 responder.send(verdict);
             }
