@@ -3,7 +3,7 @@
 use super::{
     Millis, NEVER,
     excuses::Excuse,
-    oracle::{Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
+    oracle::{ABSENCE, Breach, DETECTION, KEPT, NEWCOMER, Oracle, REPAIR, TRANSIT},
     record::{Call, Life, MessageId, Outcome, Seen, Sent},
     script::Act,
     seconds,
@@ -207,18 +207,24 @@ impl Oracle<'_> {
         let link_ends = ups().count() - events().filter(|it| it.1 == Seen::Down).count();
         let whole_at = ups().max().unwrap_or(0);
         let is_own_link = |it: &(Millis, Seen)| it.0 == whole_at && matches!(it.1, Seen::Up(_));
-        // The service still lists a member whose failure nobody has seen. It also awaits a member
-        // that has ended during an outage, or too shortly before the outage for a repair. So the
-        // chain lacks the link to that member.
+        // The service expects a link to a member whose failure nobody has seen, until it restarts.
+        let is_listed = |it: usize| {
+            let is_heir = |heir: &Life| heir.id == self.lives[it].id && heir.joined_at <= done;
+            self.unnoticed_failures_of(it).any(|span| span.contains(&done))
+                && !self.lives[it + 1..].iter().any(is_heir)
+        };
+        // It also awaits a member that has ended during an outage, or too shortly before the outage
+        // for a repair.
         let is_awaited = |it: &Span| {
             let period = it.start.saturating_sub(REPAIR)..=done;
             self.lives.iter().any(|life| period.contains(&life.end.end))
         };
-        self.everyone().all(is_steady)
+        // A receipt is kept only as long as its message, so it may expire in an absence.
+        let may_lack_receipt = self.sent(id).at + ABSENCE <= done
+            && self.addressees(id).any(|it| self.is_out_of_reach(id, it));
+        self.everyone().all(|it| is_steady(it) && !is_listed(it))
             && !self.outages.touching(done..done).any(is_awaited)
-            // A receipt is kept no longer than its message.
-            && !self.addressees(id).any(|it| self.is_out_of_reach(id, it))
-            && !self.unnoticed_failures().any(|it| it.contains(&done))
+            && !may_lack_receipt
             && link_ends + 2 == 2 * running().count()
             && self.audience(id, done).all(|it| self.arrival(id, it).is_some_and(|at| at <= done))
             && (self.record.lag == 0 && self.lives[id.0].seen.iter().any(is_own_link)

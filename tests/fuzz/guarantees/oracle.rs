@@ -406,16 +406,19 @@ impl<'a> Oracle<'a> {
 
     /// Returns the periods in which a failed member counted as present, as no neighbour noticed.
     pub(super) fn unnoticed_failures(&self) -> impl Iterator<Item = Span> {
-        self.everyone().filter(|_| self.accepts(Excuse::UnseenFailure)).flat_map(move |index| {
-            let end = self.lives[index].end.end;
-            // An outage may begin before the service has noticed the death.
-            let outage = self.outages.touching(end..end + REPAIR).map(|it| it.end).max();
-            let death = outage.map(|until| end..until + ABSENCE - RETURN);
-            let death = death.or_else(|| self.crash_after_return(index));
-            let as_member =
-                self.absences(index).filter(move |it| self.lives[index].joined_at <= it.start);
-            as_member.chain(death).filter(move |span| self.is_unseen(index, span.start))
-        })
+        self.everyone().flat_map(|life| self.unnoticed_failures_of(life))
+    }
+
+    pub(super) fn unnoticed_failures_of(&self, life: usize) -> impl Iterator<Item = Span> {
+        let end = self.lives[life].end.end;
+        // An outage may begin before the service has noticed the death.
+        let outage = self.outages.touching(end..end + REPAIR).map(|it| it.end).max();
+        let death = outage.map(|until| end..until + ABSENCE - RETURN);
+        let death = death.or_else(|| self.crash_after_return(life));
+        let as_member =
+            self.absences(life).filter(move |it| self.lives[life].joined_at <= it.start);
+        let failures = as_member.chain(death).filter(|_| self.accepts(Excuse::UnseenFailure));
+        failures.filter(move |span| self.is_unseen(life, span.start))
     }
 
     /// Returns how long the service waits for a process that crashed just after it reconnected.

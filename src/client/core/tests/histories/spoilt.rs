@@ -363,6 +363,35 @@ fn a_flush_may_be_unconfirmed_only_while_the_service_awaits_a_member() {
     assert!(has_breach(&record, Breach::FalseNotConfirmed));
 }
 
+/// Plays a script, and returns whether the first flush of `a` may report `NotConfirmed`.
+fn may_be_unconfirmed(steps: &str) -> bool {
+    let mut record = expect_kept(&Script::parse(steps)).record;
+    let call = &mut record.lives[0].calls[0];
+    call.result = Some((call.at + SECOND / 2, Outcome::NotConfirmed));
+    !has_breach(&record, Breach::FalseNotConfirmed)
+}
+
+#[test]
+fn a_flush_may_be_unconfirmed_after_a_long_absence_only_if_the_receipt_may_have_expired() {
+    for (sent_at, is_accepted) in [(25, true), (26, false)] {
+        let steps =
+            format!("0 a start; 0.1 b start; 2 a cut 40; {sent_at} a send b 20; 55 a flush");
+        assert_eq!(may_be_unconfirmed(&steps), is_accepted, "{steps}");
+    }
+}
+
+/// `c` crashes during an outage, while the other members are paused.
+#[test]
+fn a_flush_may_be_unconfirmed_after_an_unseen_crash_only_until_the_member_restarts() {
+    for (restart, is_accepted) in [("", true), ("42 c start", false)] {
+        let steps = format!(
+            "0 a start; 0.1 b start; 0.2 c start; 20 * outage 20; 20.5 a pause 10; \
+            20.5 b pause 10; 21 c kill; {restart}; 55 a send all 20; 55 a flush"
+        );
+        assert_eq!(may_be_unconfirmed(&steps), is_accepted, "{steps}");
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_message_and_a_flush_may_take_seconds_only_after_a_fault() {
