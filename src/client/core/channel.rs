@@ -89,6 +89,13 @@ pub(super) enum OutStream {
     Direct,
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Lets the simulator read and change the frames that begin at an offset in a stream's buffer.
+    pub(super) static FRAME_HOOK: std::cell::Cell<fn(OutStream, &mut Vec<u8>, usize)> =
+        const { std::cell::Cell::new(|_, _, _| {}) };
+}
+
 /// The frames of end-to-end delivery on one link: three streams, and datagrams.
 pub(super) trait FrameChannel {
     fn poll_control(&mut self) -> Option<ControlStreamFrame>;

@@ -241,12 +241,12 @@ impl<'a> Oracle<'a> {
     /// Returns how long the script's worst line needs for the large messages that were under way
     /// in a period. It counts what programs sent, so needless traffic excuses nothing.
     pub(super) fn transfer_time(&self, period: Span) -> Millis {
-        let Record { slow_uplink, loss, slow_trip, .. } = *self.record;
+        let Record { slow_line, loss, slow_trip, .. } = *self.record;
         // The formula of Mathis et al. for loss-based congestion control: a round trip carries
         // about 1 / sqrt(loss) packets, here of 1,200 bytes. A bit per millisecond is a kbit/s.
         let lossy_rate =
             (loss > 0).then(|| (100 / loss).isqrt() * 1200 * 8 / USUAL_TRIP.max(2 * slow_trip));
-        let rate = slow_uplink.into_iter().chain(lossy_rate).fold(USUAL_RATE, u64::min);
+        let rate = slow_line.into_iter().chain(lossy_rate).fold(USUAL_RATE, u64::min);
         let large = self.messages().filter(|id| self.sent(*id).bytes > SMALL_BYTES_MAX);
         let under_way = large.filter(|id| {
             let at = self.sent(*id).at;

@@ -132,8 +132,8 @@ pub struct Record {
     pub mode: Mode,
     pub lives: Vec<Life>,
     pub faults: Vec<(char, Fault, Span)>,
-    /// The slowest uplink that the script has set, in kbit/s.
-    pub slow_uplink: Option<u64>,
+    /// The slowest line that the script has set, in kbit/s.
+    pub slow_line: Option<u64>,
     /// The highest packet loss that the script has set, in per cent.
     pub loss: u64,
     /// The longest round trip, if a line is slower than the usual 40 ms.

@@ -67,6 +67,8 @@ pub enum Act {
     Trip(Millis),
     /// Limits the uplink, in kbit/s.
     Uplink(u64),
+    /// Limits the datagrams that the member receives from other members, in kbit/s.
+    Downlink(u64),
     /// Loses this percentage of the datagrams that the member sends.
     Loss(u64),
     NoUdp,
@@ -130,6 +132,7 @@ impl Act {
             ["start"] => Self::Start,
             ["trip", time] => Self::Trip(parse_time(time)?),
             ["uplink", rate] => Self::Uplink(rate.parse().ok()?),
+            ["downlink", rate] => Self::Downlink(rate.parse().ok()?),
             ["loss", percent] => Self::Loss(percent.parse().ok()?),
             ["grace", time] => Self::Grace(parse_time(time)?),
             ["clock", speed] => Self::Clock(parse_time(speed)?),
@@ -186,6 +189,7 @@ impl fmt::Display for Act {
             Self::Start => write!(f, "start"),
             Self::Trip(time) => write!(f, "trip {}", seconds(time)),
             Self::Uplink(rate) => write!(f, "uplink {rate}"),
+            Self::Downlink(rate) => write!(f, "downlink {rate}"),
             Self::Loss(percent) => write!(f, "loss {percent}"),
             Self::Grace(time) => write!(f, "grace {}", seconds(time)),
             Self::Clock(speed) => write!(f, "clock {}", seconds(speed)),

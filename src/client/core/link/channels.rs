@@ -38,6 +38,12 @@ impl FrameChannel for QuicTransport {
     }
 
     fn send(&mut self, stream: OutStream, encode: &mut dyn FnMut(&mut Vec<u8>) -> bool) {
+        #[cfg(test)]
+        let encode = |out: &mut Vec<u8>| {
+            let (start, has_more) = (out.len(), encode(out));
+            crate::client::core::channel::FRAME_HOOK.get()(stream, out, start);
+            has_more
+        };
         self.send_frames(stream, encode);
     }
 

@@ -77,8 +77,6 @@ mod reliable;
 mod sending;
 mod side;
 mod step;
-#[cfg(test)]
-mod tests;
 mod timing;
 mod transport;
 mod trust;
@@ -414,10 +412,9 @@ impl Messaging {
         self.reliable.check_invariants();
     }
 
-    /// Returns the payloads of all chunks in this node's copies of the logs.
     #[cfg(test)]
-    pub(super) fn stored_payloads(&self) -> impl Iterator<Item = &[u8]> {
-        self.reliable.transport.logs.payloads()
+    pub(super) fn logs(&mut self) -> &mut logs::ChainLogs {
+        &mut self.reliable.transport.logs
     }
 
     /// Passes an event to the application, unless it must wait for its sender's `Joined`.

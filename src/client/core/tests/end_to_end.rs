@@ -1,5 +1,4 @@
-//! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry. The
-//! simulator in `delivery` covers far more schedules, but models both.
+//! End-to-end delivery through whole nodes: QUIC links, and repairs by the real registry.
 
 use super::{testbed::Testbed, *};
 

@@ -9,7 +9,7 @@ mod end_to_end;
 mod fuzz;
 mod game;
 mod grace;
-pub(super) mod histories;
+mod histories;
 mod instance;
 mod joining;
 mod lines;

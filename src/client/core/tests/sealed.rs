@@ -73,7 +73,7 @@ fn exchange_in_room_of_16(has_direct_links: bool) {
     // A receipt makes the forwarders drop a payload, so they are inspected all along.
     let mut envelopes = 0;
     let time = area.wait_until("all are delivered", |area| {
-        for payload in area.nodes.iter().flat_map(|node| node.messaging.stored_payloads()) {
+        for payload in area.nodes.iter_mut().flat_map(|node| node.messaging.logs().payloads()) {
             assert!(!payload.windows(7).any(|it| it == b"private"));
             envelopes += 1;
         }

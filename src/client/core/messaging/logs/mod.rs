@@ -741,7 +741,7 @@ fn with_opposite(
 
 #[cfg(test)]
 impl ChainLogs {
-    /// Panics if a part breaks its invariants. The simulators call this after every turn of a node.
+    /// Panics if a part breaks its invariants. The simulator calls this after every turn of a node.
     pub(crate) fn check_invariants(&self) {
         let view = self.view();
         self.store.check_invariants(&view);

@@ -178,12 +178,6 @@ impl OutgoingMessages {
         assert!(self.active_queues().all(|queue| queue.sent <= queue.messages.len()));
     }
 
-    /// Returns whether a simulated program, which has no budget, may send one more message.
-    #[cfg(test)]
-    pub(super) fn has_capacity(&self) -> bool {
-        self.waiting.iter().map(|(message, _)| message.cost()).sum::<usize>() < 64 * 1024
-    }
-
     /// Accepts a message for one member, or for all.
     pub(super) fn accept(
         &mut self,

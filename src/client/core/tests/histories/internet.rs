@@ -79,7 +79,9 @@ pub(crate) struct DirectPaths {
 pub(crate) struct Line {
     pub(crate) one_way: Millis,
     pub(crate) kilobits: Option<u64>,
-    /// A slow uplink drops datagrams that would wait for longer.
+    /// The rate at which it receives datagrams from other machines.
+    pub(crate) kilobits_down: Option<u64>,
+    /// A slow line drops datagrams that would wait for longer.
     pub(crate) queue_max: Millis,
     /// How long every packet waits in the uplink behind the traffic of other machines.
     pub(crate) standing_queue: Millis,
@@ -94,8 +96,9 @@ pub(crate) struct Line {
     pub(crate) offline_until: Millis,
     /// The service delays the signals that set up this machine's links until then.
     pub(crate) signals_held_until: Millis,
-    /// When the uplink will have sent its queue, in microseconds.
+    /// When the uplink and the downlink will have sent their queues, in microseconds.
     free_at: u64,
+    down_free_at: u64,
     chance: TestRng,
 }
 
@@ -204,6 +207,7 @@ impl Internet {
             Line {
                 one_way: 20,
                 kilobits: None,
+                kilobits_down: None,
                 queue_max: 200,
                 standing_queue: 0,
                 jitter: 0,
@@ -214,6 +218,7 @@ impl Internet {
                 offline_until: 0,
                 signals_held_until: 0,
                 free_at: 0,
+                down_free_at: 0,
                 chance,
             }
         })
@@ -372,6 +377,16 @@ impl Internet {
         (line.has_udp && is_online).then_some(line.one_way + jitter)
     }
 
+    /// Returns when a datagram that reaches a downlink at `at` has passed it, unless it is dropped.
+    fn queue_down(&mut self, life: usize, at: Millis, size: usize) -> Option<Millis> {
+        let line = self.line_of(life);
+        let Some(kilobits) = line.kilobits_down else { return Some(at) };
+        (line.down_free_at / 1000 <= at + line.queue_max).then(|| {
+            line.down_free_at = line.down_free_at.max(at * 1000) + size as u64 * 8000 / kilobits;
+            line.down_free_at / 1000
+        })
+    }
+
     fn transmit(
         &mut self,
         life: usize,
@@ -400,6 +415,7 @@ impl Internet {
         for bytes in std::iter::repeat_n(bytes, self.copies(life)) {
             let down = self.downlink(reader)?;
             let at = self.now + self.paths.delay.unwrap_or(up + down);
+            let at = self.queue_down(reader, at, bytes.len())?;
             self.schedule(at, reader, Transit::Direct { sender: life, from, to, bytes });
         }
         Some(())

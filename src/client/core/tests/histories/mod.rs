@@ -6,6 +6,8 @@
 //! | `EMNETCHAIN_HISTORY_SEEDS` | play this many seeds, or a range such as `70..80` |
 //! | `EMNETCHAIN_HISTORY_SHRINK` | shorten this many failures of each kind, instead of one |
 //! | `EMNETCHAIN_HISTORY` | tell the history of this script or seed; `RUST_LOG` adds the logs |
+//!
+//! The seeds also apply to the random tests in [`buffers`] and [`forger`].
 
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
@@ -13,16 +15,23 @@
 mod aged;
 #[cfg(feature = "extra-tests")]
 mod backlog;
+mod buffers;
 mod coincidences;
+mod direct;
 mod farewells;
+mod forger;
 pub(super) mod internet;
+mod ordinary;
 mod program;
+mod queues;
 #[cfg(feature = "extra-tests")]
 mod scripted;
 mod shrink;
 mod simulation;
 #[cfg(feature = "extra-tests")]
 mod spoilt;
+mod stepwise;
+mod wiretap;
 
 use std::{collections::BTreeMap, env, ops::Range, panic};
 
@@ -38,7 +47,7 @@ use self::{
 };
 use super::instance::Instance;
 use crate::fuzz::TestRng;
-pub(crate) use emnetchain_fuzz::guarantees;
+use emnetchain_fuzz::guarantees;
 
 /// Returns the first violation of each kind, and counts the excuses and alarms if asked to.
 fn violations(script: &Script, counts: Option<&mut (ExcuseCounts, AlarmCounts)>) -> Vec<Violation> {
@@ -63,6 +72,12 @@ fn expect_kept(script: &Script) -> History {
     let found = Vec::from_iter(Oracle::new(record).judge().iter().map(Violation::to_string));
     assert!(found.is_empty(), "{script}\n{record}hold-downs: {hold_downs:?}\n{}", found.join("\n"));
     history
+}
+
+fn seeds(default_count: u64) -> Range<u64> {
+    let Ok(seeds) = env::var("EMNETCHAIN_HISTORY_SEEDS") else { return 0..default_count };
+    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
+    first.parse().unwrap()..end.parse().unwrap()
 }
 
 fn search(seeds: Range<u64>) {
@@ -100,9 +115,7 @@ fn random_histories_keep_the_guarantees() {
         let record = expect_kept(&script).record;
         return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }
-    let seeds = env::var("EMNETCHAIN_HISTORY_SEEDS").unwrap_or("300".to_owned());
-    let (first, end) = seeds.split_once("..").unwrap_or(("0", &seeds));
-    search(first.parse().unwrap()..end.parse().unwrap());
+    search(seeds(300));
 }
 
 /// The first list has the seeds that failed in a young room, before [`Script::random_old`] ages it.

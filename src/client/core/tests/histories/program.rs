@@ -24,8 +24,8 @@ use crate::{
     client::{
         Congestion, DeliveryError, NodeEvent,
         core::{
-            CloseMode, Core, Input, LossTally, ReaderSpace, action::Action, keys::NodeKeys,
-            messaging::SubmittedMessage,
+            CloseMode, Core, Input, LossTally, NodeSettings, ReaderSpace, action::Action,
+            keys::NodeKeys, messaging::SubmittedMessage, random::RandomSource,
         },
         driver::budget::{BudgetClaim, BudgetLane, SendBudget},
     },
@@ -33,6 +33,9 @@ use crate::{
 
 /// The driver skips a reader whose queue has been full for this long.
 const READER_TIMEOUT: Millis = 8 * SECOND;
+
+/// [`Core::new`], or a test's variant of it.
+pub(super) type NewCore = fn(NodeSettings, Instant, RandomSource) -> Core;
 
 /// The call that a program waits in.
 struct OpenCall {
@@ -63,7 +66,7 @@ impl MachineClock {
         Duration::from_micros(time * self.speed)
     }
 
-    fn instant(self, at: Millis) -> Instant {
+    pub(super) fn instant(self, at: Millis) -> Instant {
         self.origin + self.duration(at)
     }
 
@@ -76,7 +79,7 @@ impl MachineClock {
 pub(super) struct Program {
     /// Its index in the record.
     life: usize,
-    core: Core,
+    pub(super) core: Core,
     pub(super) clock: MachineClock,
     /// What it is yet to do, in order.
     pub(super) agenda: VecDeque<Act>,
@@ -84,6 +87,11 @@ pub(super) struct Program {
     budget: SendBudget,
     send: Option<PendingSend>,
     losses: LossTally,
+    /// The losses that its calls have reported, until the simulation takes them.
+    pub(super) reported: LossTally,
+    pub(super) last_unreached: Option<NodeEvent>,
+    /// Whether it goes on reading while its queue is full, so that the driver never skips it.
+    pub(super) is_slow_reader: bool,
     departed: BTreeSet<MemberId>,
     full_since: Option<Millis>,
     /// The sum of the counts in its `Gap` events.
@@ -97,6 +105,7 @@ impl Program {
         clock: MachineClock,
         grace: Duration,
         mut chance: TestRng,
+        new_core: NewCore,
     ) -> Self {
         let member = record.lives[life].member as u8;
         let ports = Part::BOTH.map(|part| socket(life, part).port());
@@ -112,13 +121,16 @@ impl Program {
             (record.mode != Mode::ChainOnly, chance.percent(50));
         Self {
             life,
-            core: Core::new(settings, clock.instant(record.now), seeded(chance)),
+            core: new_core(settings, clock.instant(record.now), seeded(chance)),
             clock,
             agenda: VecDeque::new(),
             call: None,
             budget: SendBudget::default(),
             send: None,
             losses: LossTally::default(),
+            reported: LossTally::default(),
+            last_unreached: None,
+            is_slow_reader: false,
             departed: BTreeSet::new(),
             full_since: None,
             gap_messages: 0,
@@ -147,7 +159,7 @@ impl Program {
         self.full_since = deaf_until.and(self.full_since.or(Some(now)));
         let stall_at = self.full_since.map(|since| since + READER_TIMEOUT);
         let room = stall_at.map_or(ReaderSpace::UNLIMITED, |at| {
-            let is_stalled = at <= now;
+            let is_stalled = at <= now && !self.is_slow_reader;
             ReaderSpace { events: 0, bytes: 0, is_stalled }
         });
         let mut actions = self.core.drive(room, self.clock.instant(now)).actions;
@@ -242,6 +254,7 @@ impl Program {
             Err(error) => panic!("no history shuts a runtime down, and yet {error}"),
         };
         record.lives[self.life].end_call(outcome, record.now);
+        self.reported.add(losses);
         self.call = None;
         true
     }
@@ -263,6 +276,10 @@ impl Program {
             }
             NodeEvent::Up { peer, .. } => Some(Seen::Up(number(&peer.id))),
             NodeEvent::Down { .. } => Some(Seen::Down),
+            NodeEvent::Unreached { .. } => {
+                self.last_unreached = Some(event.clone());
+                None
+            }
             NodeEvent::Refused(_) => Some(Seen::Refused),
             NodeEvent::Left(id) => {
                 self.departed.insert(*id);

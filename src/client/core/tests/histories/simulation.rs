@@ -10,15 +10,16 @@ use super::{
         record::Record,
         script::{Act, Fault, SERVICE, Script, Step},
     },
-    internet::{Arrival, Internet},
-    program::{MachineClock, Program},
+    internet::{Arrival, Internet, Line},
+    program::{MachineClock, NewCore, Program},
+    wiretap::{self, WIRETAP},
 };
 use crate::{
     base::{
         clock::{self, Instant},
         log,
     },
-    client::core::{Input, bound::IS_SMALL},
+    client::core::{Core, Input, LossTally, bound::IS_SMALL},
 };
 
 /// All that happens within this time is handled in one turn, which keeps a history cheap.
@@ -30,20 +31,24 @@ const SETTLE_MAX: Millis = 60 * SECOND;
 /// The datagrams that wait for a paused process; Linux's default buffers hold about as many.
 const BUFFERED_MAX: usize = 256;
 
-struct Process {
-    program: Program,
+pub(super) struct Process {
+    pub(super) program: Program,
     inbox: Vec<Arrival>,
-    due_at: Millis,
+    pub(super) due_at: Millis,
     stopped_until: Millis,
 }
 
-struct Simulation {
+pub(super) struct Simulation {
     seed: u64,
     origin: Instant,
-    record: Record,
-    internet: Internet,
+    pub(super) record: Record,
+    pub(super) internet: Internet,
     /// Those that run, by their indices in the record.
-    processes: BTreeMap<usize, Process>,
+    pub(super) processes: BTreeMap<usize, Process>,
+    /// Creates the nodes that start from now on.
+    pub(super) new_core: NewCore,
+    /// The sum of what each member's calls have reported.
+    pub(super) losses: BTreeMap<char, LossTally>,
     graces: BTreeMap<char, Duration>,
     /// The speeds of the clocks that are wrong, in thousandths.
     speeds: BTreeMap<char, u64>,
@@ -61,42 +66,63 @@ pub(super) struct History {
     pub(super) gap_messages: u64,
 }
 
-/// Plays a script. Then all send once more and flush, so that every loss has to be reported.
 pub(super) fn play(script: &Script, service: Instance) -> History {
-    // A suspend moves a process's origin back.
-    let origin = clock::now() + Duration::from_secs(3600);
-    IS_SMALL.set(script.steps.iter().any(|step| step.act == Act::SmallTables));
-    let mut simulation = Simulation {
-        seed: script.seed,
-        origin,
-        record: Record { mode: script.mode, ..Record::default() },
-        internet: Internet::new(script.seed, service),
-        processes: BTreeMap::new(),
-        graces: BTreeMap::new(),
-        speeds: BTreeMap::new(),
-        hold_downs: Vec::new(),
-    };
-    for &Step { at, member, act } in &script.steps {
-        simulation.run_until(at);
-        simulation.perform(member, act);
-    }
-    simulation.settle();
-    for life in Vec::from_iter(simulation.processes.keys().copied()) {
-        let member = simulation.record.lives[life].member;
-        simulation.perform(member, Act::Send { to: None, bytes: 0 });
-        simulation.perform(member, Act::Flush);
-    }
-    simulation.settle();
-    for (life, process) in &simulation.processes {
-        let life = &simulation.record.lives[*life];
-        let is_blocked = !process.program.is_idle() && !life.is_calling();
-        assert!(!is_blocked, "{} cannot send any more", life.name);
-    }
+    let mut simulation = Simulation::new(script, service);
+    simulation.play(script);
+    simulation.finish();
     let gap_messages = simulation.processes.values().map(|it| it.program.gap_messages).sum();
     History { gap_messages, record: simulation.record, hold_downs: simulation.hold_downs }
 }
 
 impl Simulation {
+    /// Prepares for a script, but plays none of its steps.
+    pub(super) fn new(script: &Script, service: Instance) -> Self {
+        IS_SMALL.set(script.steps.iter().any(|step| step.act == Act::SmallTables));
+        wiretap::install();
+        Self {
+            seed: script.seed,
+            // A suspend moves a process's origin back.
+            origin: clock::now() + Duration::from_secs(3600),
+            record: Record { mode: script.mode, ..Record::default() },
+            internet: Internet::new(script.seed, service),
+            processes: BTreeMap::new(),
+            new_core: Core::new,
+            losses: BTreeMap::new(),
+            graces: BTreeMap::new(),
+            speeds: BTreeMap::new(),
+            hold_downs: Vec::new(),
+        }
+    }
+
+    /// Plays the steps of a script, whose times count from now.
+    pub(super) fn play(&mut self, script: &Script) {
+        let start = self.record.now;
+        for &Step { at, member, act } in &script.steps {
+            self.run_until(start + at);
+            self.perform(member, act);
+        }
+    }
+
+    /// Has all send once more and flush, so that every loss has to be reported.
+    pub(super) fn finish(&mut self) {
+        self.settle_with(&[Act::Send { to: None, bytes: 0 }, Act::Flush]);
+        for (life, process) in &self.processes {
+            let life = &self.record.lives[*life];
+            let is_blocked = !process.program.is_idle() && !life.is_calling();
+            assert!(!is_blocked, "{} cannot send any more", life.name);
+        }
+    }
+
+    /// Settles, has every program act, and settles again.
+    pub(super) fn settle_with(&mut self, acts: &[Act]) {
+        self.settle();
+        for life in Vec::from_iter(self.processes.keys().copied()) {
+            let member = self.record.lives[life].member;
+            acts.iter().for_each(|act| self.perform(member, *act));
+        }
+        self.settle();
+    }
+
     fn perform(&mut self, member: char, act: Act) {
         let (now, life) = (self.record.now, self.record.running(member));
         let process = life.and_then(|life| self.processes.get_mut(&life));
@@ -107,10 +133,8 @@ impl Simulation {
                 self.internet.line(member).one_way = time / 2;
                 self.record.slow_trip = self.record.slow_trip.max(time);
             }
-            (Act::Uplink(rate), _) => {
-                self.internet.line(member).kilobits = Some(rate);
-                self.record.slow_uplink = Some(self.record.slow_uplink.unwrap_or(rate).min(rate));
-            }
+            (Act::Uplink(rate), _) => self.slow_line(member, rate).kilobits = Some(rate),
+            (Act::Downlink(rate), _) => self.slow_line(member, rate).kilobits_down = Some(rate),
             (Act::Loss(percent), _) => {
                 self.internet.line(member).loss = percent;
                 self.record.loss = self.record.loss.max(percent);
@@ -166,6 +190,11 @@ impl Simulation {
         }
     }
 
+    fn slow_line(&mut self, member: char, rate: u64) -> &mut Line {
+        self.record.slow_line = Some(self.record.slow_line.unwrap_or(rate).min(rate));
+        self.internet.line(member)
+    }
+
     fn start(&mut self, member: char) {
         let life = self.record.start(member);
         self.internet.attach(member);
@@ -177,7 +206,8 @@ impl Simulation {
         let [own, of_service] =
             [member, SERVICE].map(|it| self.speeds.get(&it).copied().unwrap_or(1000));
         let clock = MachineClock { origin: self.origin, speed: 1000 * own / of_service };
-        let program = Program::start(life, &self.record, clock, grace, TestRng::from_seed(seed));
+        let chance = TestRng::from_seed(seed);
+        let program = Program::start(life, &self.record, clock, grace, chance, self.new_core);
         let process = Process { program, inbox: Vec::new(), due_at: 0, stopped_until: 0 };
         self.processes.insert(life, process);
     }
@@ -203,6 +233,7 @@ impl Simulation {
         line.signals_held_until = until(&[Fault::Slow]);
     }
 
+    /// Runs until all faults have ended, and no call or message is under way.
     fn settle(&mut self) {
         let ends = self.record.faults.iter().map(|(.., span)| span.end);
         let calm_from = ends.fold(self.record.now, Millis::max);
@@ -215,7 +246,7 @@ impl Simulation {
         }
     }
 
-    fn run_until(&mut self, end: Millis) {
+    pub(super) fn run_until(&mut self, end: Millis) {
         while self.record.now < end {
             let now = self.record.now;
             while let Some((life, arrival)) = self.internet.poll_arrival() {
@@ -251,7 +282,11 @@ impl Simulation {
         for arrival in process.inbox.drain(..) {
             arrival.hand_to(|input| process.program.handle(input, now));
         }
+        let member = self.record.lives[life].member;
+        WIRETAP.with_borrow_mut(|tap| tap.writer = Some(member));
         let (actions, due_at) = process.program.drive(&mut self.record);
+        WIRETAP.with_borrow_mut(|tap| tap.writer = None);
+        self.losses.entry(member).or_default().add(std::mem::take(&mut process.program.reported));
         process.due_at = due_at;
         actions.into_iter().for_each(|it| self.internet.execute(life, it));
         if self.record.lives[life].exit.is_some() {
