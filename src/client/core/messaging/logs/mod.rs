@@ -52,7 +52,7 @@ pub(crate) use self::{
     receiver::{Delivery, LogMessage, LogPlace, ReaderState, SenderFilter},
     sender::{LossTally, Outcomes, RecipientLosses, WaitingMessage},
     store::{ENTRY_OVERHEAD_BYTES, ForgottenLog, ProvenEntry},
-    view::{LogLimits, PlantedFault, SideMode},
+    view::{LogLimits, SideMode},
 };
 use super::{
     clock::LocalTime,
@@ -81,8 +81,6 @@ pub(crate) struct ChainLogs {
     pub(crate) limits: LogLimits,
     /// Whether the application receives messages. If not, the node only sends and forwards.
     pub(crate) is_receiving: bool,
-    /// A deliberate bug that a test has switched on. It has no effect outside tests.
-    pub(crate) planted: Option<PlantedFault>,
     own_log: MessageLogId,
     id: Option<MemberId>,
     now: LocalTime,
@@ -105,7 +103,6 @@ impl ChainLogs {
         Self {
             limits: LogLimits::default(),
             is_receiving: true,
-            planted: None,
             own_log,
             id: None,
             now: LocalTime::START,
@@ -205,7 +202,6 @@ impl ChainLogs {
             is_confirmed_alone: self.audience.is_empty(),
             is_receiving: self.is_receiving,
             limits: self.limits,
-            planted: self.planted,
         }
     }
 
@@ -279,10 +275,6 @@ impl ChainLogs {
 
     pub(crate) fn age_of(&self, time: LocalTime) -> u32 {
         self.view().age_of(time)
-    }
-
-    pub(crate) fn is_planted(&self, fault: PlantedFault) -> bool {
-        self.view().is_planted(fault)
     }
 
     pub(crate) fn side_of_neighbour(&self, member: MemberId) -> Option<Part> {

@@ -64,21 +64,6 @@ impl LogLimits {
     }
 }
 
-/// A deliberate bug that a test can switch on, to prove that the simulator detects it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PlantedFault {
-    /// A forwarding node acknowledges an entry without waiting for the nodes beyond it.
-    HopByHopAck,
-    /// A node delivers a chunk again when it receives a duplicate.
-    NoDeduplication,
-    /// A node misses messages without giving the application a `Gap` event.
-    SilentHole,
-    /// A sender omits the barrier that keeps a broadcast behind earlier addressed messages.
-    NoBarrier,
-    /// A node delivers a message from a link without waiting for its sender's earlier log entries.
-    NoWaitForLog,
-}
-
 /// The state of the node's head or tail side, which decides who acknowledges entries there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum SideMode {
@@ -122,7 +107,6 @@ pub(super) struct NodeView {
     pub(super) is_confirmed_alone: bool,
     pub(super) is_receiving: bool,
     pub(super) limits: LogLimits,
-    pub(super) planted: Option<PlantedFault>,
 }
 
 impl NodeView {
@@ -161,9 +145,5 @@ impl NodeView {
     /// Returns the milliseconds from `time` until now, which is how frames carry a date.
     pub(super) fn age_of(&self, time: LocalTime) -> u32 {
         u32::try_from(self.now.millis_since(time)).unwrap_or(u32::MAX)
-    }
-
-    pub(super) fn is_planted(&self, fault: PlantedFault) -> bool {
-        cfg!(test) && self.planted == Some(fault)
     }
 }

@@ -17,7 +17,7 @@ pub(super) use self::order::{ArrivedMessage, IncomingMessages, ReaderEvent};
 use self::order::{Parked, SenderOrder};
 use super::{
     clock::LocalTime,
-    logs::{Delivery, LogMessage, LogPlace, PlantedFault, ReaderState, SenderFilter},
+    logs::{Delivery, LogMessage, LogPlace, ReaderState, SenderFilter},
     sending::OVERTAKING_SHARED_BYTES,
     timing::{self, ABSENCE_MAX, DETOUR_WAIT, HISTORY_TIME, TRANSFER_TIME_MAX, TRANSIT_TIME},
     transport::{InboundMessage, MessageTransport},
@@ -279,7 +279,7 @@ impl IncomingMessages {
         let passed = transport.logs.passed(log);
         let sender = self.sender_order(transport, log);
         let passed = passed.max(sender.overtaken);
-        if after <= passed || transport.logs.is_planted(PlantedFault::NoWaitForLog) {
+        if after <= passed {
             return true;
         } else if sent_at < transport.logs.owed_since() {
             // The preceding log entries predate this process, so it is not owed them and may never

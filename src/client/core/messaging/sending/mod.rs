@@ -25,10 +25,7 @@ use std::{
 pub(crate) use self::flush::RecipientFlush;
 use self::recipient::{AddressedMessage, RecipientQueue};
 use super::{
-    clock::LocalTime,
-    logs::{PlantedFault, WaitingMessage},
-    timing::TRANSFER_TIME_MAX,
-    transport::MessageTransport,
+    clock::LocalTime, logs::WaitingMessage, timing::TRANSFER_TIME_MAX, transport::MessageTransport,
 };
 use crate::{
     base::{clock::Instant, ids::MemberId},
@@ -241,7 +238,7 @@ impl OutgoingMessages {
 
     fn broadcast(&mut self, transport: &mut MessageTransport, message: WaitingMessage) {
         let named = self.name_unsettled(&message);
-        if !named.is_empty() && !transport.logs.is_planted(PlantedFault::NoBarrier) {
+        if !named.is_empty() {
             let kind = MessageKind::Barrier;
             let bytes = encode_barrier(&named);
             transport.logs.send(WaitingMessage { kind, bytes, is_auxiliary: true, ..message });

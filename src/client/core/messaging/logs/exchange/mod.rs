@@ -33,7 +33,7 @@ use super::{
     rotation::Rotation,
     store::{LogChange, MessageStore, ProvenEntry, SenderLog, StoredEntry},
     timing::{ABSENCE_MAX, ACK_INTERVAL, REFRESH_INTERVAL, REPAIR_TIME, TRANSIT_TIME},
-    view::{NodeView, PlantedFault, SideMode},
+    view::{NodeView, SideMode},
 };
 use crate::{
     base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
@@ -387,9 +387,6 @@ impl NeighbourExchange {
             return;
         }
         let is_own = id == view.own_log;
-        if view.is_planted(PlantedFault::NoDeduplication) && !is_own {
-            store.rewind_delivery(id, span.start, view);
-        }
         let log = store.open(id, view);
         let cursor = self.cursors.entry(id).or_default();
         cursor.sent = cursor.sent.max(span.end);

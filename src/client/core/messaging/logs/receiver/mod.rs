@@ -24,7 +24,7 @@ use super::{
     rotation::Rotation,
     store::{ENTRY_OVERHEAD_BYTES, INTRODUCED_LOGS_MAX, LogChange, MessageStore, StoredEntry},
     timing::{ACK_INTERVAL, TRANSFER_TIME_MAX},
-    view::{NodeView, PlantedFault},
+    view::NodeView,
 };
 use crate::{
     base::{
@@ -531,7 +531,7 @@ impl LogReceiver {
         let count = messages.end.saturating_sub(messages.start.max(positions.missed_until));
         positions.missed_until = positions.missed_until.max(messages.end);
         store.add_missed(id, messages, view);
-        if count > 0 && !view.is_planted(PlantedFault::SilentHole) {
+        if count > 0 {
             *self.gaps.entry(id).or_default() += count;
         }
     }

@@ -15,11 +15,7 @@ use std::{
     sync::Arc,
 };
 
-use super::super::{
-    BatchProof, LocalTime,
-    timing::HISTORY_TIME,
-    view::{NodeView, PlantedFault},
-};
+use super::super::{BatchProof, LocalTime, timing::HISTORY_TIME, view::NodeView};
 use crate::{
     base::ids::{MemberId, Part, Sides},
     wire::multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageLogId, add_run},
@@ -156,8 +152,7 @@ impl SenderLog {
     /// Returns how far a side has acknowledged the log. An end of the chain acknowledges it all,
     /// and nobody is waited for in a dormant log.
     pub(crate) fn acked_by(&self, part: Part, view: &NodeView) -> LogOffset {
-        let is_planted = view.is_planted(PlantedFault::HopByHopAck) && self.sender != view.id;
-        if view.is_end(part) || self.is_dormant || is_planted { self.end } else { self.acked[part] }
+        if view.is_end(part) || self.is_dormant { self.end } else { self.acked[part] }
     }
 
     /// Returns the message number below which the nodes on a side have processed the messages

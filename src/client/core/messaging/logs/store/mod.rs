@@ -359,12 +359,6 @@ impl MessageStore {
         }
     }
 
-    /// Moves a log's delivery position back. Only the planted bug `NoDeduplication` does this.
-    pub(super) fn rewind_delivery(&mut self, id: MessageLogId, to: LogOffset, view: &NodeView) {
-        let log = self.open_mut(id, view);
-        log.delivered = log.delivered.min(to);
-    }
-
     /// Records that a recipient has definitely missed these messages, for the report to the sender.
     pub(super) fn add_missed(&mut self, id: MessageLogId, messages: Range<u64>, view: &NodeView) {
         self.open_mut(id, view).add_missed(messages);
