@@ -14,14 +14,6 @@ use super::{failure::Failure, help};
 /// The id of `--config`, which is not a key.
 const CONFIG: &str = "config";
 
-/// The settings that `serve -h` lists, with their one-line help.
-const COMMON: [(&str, &str); 4] = [
-    ("chain_addr", "Address at which nodes join (required)"),
-    ("dis_addr", "Address for RECONNECT requests (required)"),
-    ("http_addr", "Status page and admin API [default: 127.0.0.1:9180]"),
-    ("data_dir", "Data directory [default: ./emnetchain-data]"),
-];
-
 /// Every setting, documented by its key.
 pub(super) fn server() -> Vec<Arg> {
     let settings = Config::KEYS.iter().map(|key| {
@@ -32,8 +24,8 @@ pub(super) fn server() -> Vec<Arg> {
         };
         let long_help = format!("{}\n{preset}", meaning.join("\n"));
         let arg = flag(key).long_help(long_help).help_heading(key.section);
-        match COMMON.iter().find(|(name, _)| *name == key.name) {
-            Some((_, summary)) => arg.help(*summary),
+        match key.extras.summary {
+            Some(summary) => arg.help(summary),
             // Shell completions show this line.
             None => arg.help(first_sentence(&meaning.join(" "))).hide_short_help(true),
         }

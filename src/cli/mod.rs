@@ -41,7 +41,7 @@ use emnetchain_common::{
     base::ids::InstanceId,
     platform::console::{Exit, complain, say, try_say},
 };
-use emnetchain_service::config::{Config, Sources, check_with_warning, key};
+use emnetchain_service::config::{Config, Sources, key};
 
 use self::{
     admin_client::AdminClient,
@@ -203,7 +203,7 @@ fn sources(command: &CliCommand, matches: &ArgMatches) -> Result<Sources, Failur
 
 fn check_config(sources: &Sources) -> Result<(), Failure> {
     let names: Vec<OsString> = std::env::vars_os().map(|(name, _)| name).collect();
-    if let Some(warning) = check_with_warning(sources, names.iter().filter_map(|it| it.to_str()))? {
+    if let Some(warning) = sources.check(names.iter().filter_map(|it| it.to_str()))? {
         complain(&format!("warning: {warning}"));
     }
     Ok(try_say("the configuration is good\n")?)

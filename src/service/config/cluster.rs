@@ -35,6 +35,7 @@ impl fmt::Display for InitialCluster {
 impl Setting for InitialCluster {
     const PLACEHOLDER: &'static str = "MEMBERS";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let mut members = BTreeMap::new();

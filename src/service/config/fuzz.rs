@@ -7,7 +7,7 @@ use crate::fuzz::Target;
 
 /// Returns the configuration if it is valid.
 fn read(raw: &mut RawConfig) -> Option<Config> {
-    super::sources::read(raw).filter(|_| raw.errors.is_empty()).map(|it| it.config)
+    super::sources::read(raw).filter(|_| raw.errors.is_empty())
 }
 
 fn from_text(text: &str) -> RawConfig {

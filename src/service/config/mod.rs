@@ -1,7 +1,7 @@
 //! The configuration of an instance. `settings!` below declares each key once. Its doc comment is
-//! its help text, and its default is written as an operator would write it. Parsing, the comparison
-//! at a reload, `--help`, the example file and the reference all follow from that declaration. The
-//! service reads all keys from `Settings`, of which the released [`Config`] is a part.
+//! its help text, and its default is written as an operator would write it. Parsing, the checks,
+//! the comparison at a reload, `--help`, the example file and the reference all follow from that
+//! declaration.
 //!
 //! The key `shutdown_deadline` is set by the flag `--shutdown-deadline`, the environment variable
 //! `EMNETCHAIN_SHUTDOWN_DEADLINE` or the TOML key `shutdown_deadline`, in that order of precedence.
@@ -13,11 +13,12 @@ mod dev;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod key;
+mod options;
 mod origin;
 mod raw;
 mod relay;
 mod rooms;
-mod settings;
 mod sources;
 mod spelling;
 mod template;
@@ -33,18 +34,17 @@ use std::{
 pub use cluster::{InitialCluster, parse_member};
 pub use dev::{DevConfig, DevPlan};
 pub use error::{ConfigError, ConfigErrors, ValueError, near};
+pub use key::{Changes, Key, KeyExtras, Preset, key};
 pub use origin::Origin;
-pub use raw::key;
 pub use rooms::TokenAudience;
-pub(crate) use settings::Automatic;
-pub use sources::{Sources, check_with_warning};
+pub use sources::Sources;
 pub use spelling::switch;
 pub use value::{ChainAddrs, ChainsOpen, HostPorts, Setting, UdpAddrs};
 
 use crate::{
     base::{ids::InstanceId, network::IpNetwork, web_url::WebSocketUrl},
-    net::certificates::CertificateFileError,
-    ops::http::{HttpAddr, access::Open},
+    net::{certificates::CertificateFileError, directory::STUN_PORT},
+    ops::http::{DEFAULT_ADDR, HttpAddr, access::Open},
     registry::Policy,
     relay::{PublicAddress, RelayMode},
     server::{ClientTls, WebOrigin},
@@ -52,187 +52,46 @@ use crate::{
     telemetry::logging::{LogFormat, LogLevel, OtlpEndpoint},
     wire::AddressPolicy,
 };
-use Preset::{Default, Required};
+use key::{
+    PathContent::{AccessKeys, Directory, Pem, Token},
+    Protocol::{Tcp, Udp},
+    settings,
+};
 use raw::RawConfig;
 use relay::BitRate;
 use rooms::{AudienceRule, TokenRule};
 use value::{AutoRetention, OnOff, days, hours, seconds, within};
 
-/// The value of a key that is not set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Preset {
-    /// A default value.
-    Default(&'static str),
-    /// No default: the key is required. The text is an example.
-    Required(&'static str),
-}
+const CHAIN_PORT: u16 = 8081;
 
-/// The description of a configuration key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Key {
-    /// The name in the configuration file.
-    pub name: &'static str,
-    /// Its heading in `--help` and in the configuration file.
-    pub section: &'static str,
-    /// Its help text, with the line breaks of its declaration.
-    pub help: &'static str,
-    /// The name of its value in `--help`, such as `ADDR`.
-    pub placeholder: &'static str,
-    /// Whether the flag without a value means `true`.
-    pub is_switch: bool,
-    /// Whether the flag may be repeated to give several values.
-    pub is_list: bool,
-    /// Whether a running instance reloads it on SIGHUP.
-    pub is_live: bool,
-    /// Its value when it is not given.
-    pub preset: Preset,
-}
-
-/// The keys whose values differ in a new configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
-    /// The keys that took effect.
-    pub adopted: Vec<&'static str>,
-    /// The keys that need a restart.
-    pub postponed: Vec<&'static str>,
-}
-
-impl Key {
-    /// Returns its help text, line by line.
-    pub fn meaning(&self) -> impl Iterator<Item = &'static str> {
-        let live = self.is_live.then_some("Reloaded on SIGHUP.");
-        self.help.lines().map(str::trim).chain(live)
-    }
-
-    /// Returns its flag, without the dashes.
-    pub fn flag(&self) -> String {
-        self.name.replace('_', "-")
-    }
-
-    /// Returns its environment variable.
-    pub fn env(&self) -> String {
-        format!("EMNETCHAIN_{}", self.name.to_uppercase())
-    }
-}
-
-/// Takes two groups of sections, whose entries have the form `name: type = preset, allowed range;`.
-/// `@live` marks a key that is reloaded on SIGHUP. The first group becomes [`Config`], and the
-/// second group the other fields of [`Settings`].
-macro_rules! settings {
-    ($({$($section:literal {
-        $($(#[doc = $help:literal])+
-        $(@$live:ident)? $name:ident: $type:ty = $preset:expr $(, $range:expr)?;)+
-    })+})+) => {
-        impl Config {
-            /// Every key, in the order of the configuration file.
-            pub const KEYS: &'static [Key] = &[$($($(Key {
-                name: stringify!($name),
-                section: $section,
-                help: concat!($($help, "\n"),+),
-                placeholder: <$type as Setting>::PLACEHOLDER,
-                is_switch: <$type as Setting>::IS_SWITCH,
-                is_list: <$type as Setting>::IS_LIST,
-                is_live: !stringify!($($live)?).is_empty(),
-                preset: $preset,
-            },)+)+)+];
-        }
-
-        settings!(@types $([$($($(#[doc = $help])+ $name: $type $(, $range)?;)+)+])+);
-    };
-    (@types
-        [$($(#[doc = $help:literal])+ $old:ident: $old_type:ty $(, $old_range:expr)?;)+]
-        [$($(#[doc = $_:literal])+ $new:ident: $new_type:ty $(, $new_range:expr)?;)+]
-    ) => {
-        /// The validated configuration of one instance.
-        #[derive(Clone, Debug)]
-        pub struct Config {
-            $($(#[doc = $help])+ pub $old: $old_type,)+
-        }
-
-        /// All settings of an instance.
-        #[derive(Clone, Debug)]
-        pub(crate) struct Settings {
-            pub(crate) config: Config,
-            pub(crate) automatic: Automatic,
-            $(pub(crate) $new: $new_type,)+
-        }
-
-        impl Config {
-            /// Applies the reloadable keys of `new`, and returns all keys that differ.
-            pub fn adopt(&mut self, new: Self) -> Changes {
-                let mut changes = Changes::default();
-                $(changes.adopt(stringify!($old), &mut self.$old, new.$old);)+
-                changes
-            }
-        }
-
-        impl Settings {
-            /// Parses every key, even after an error, and records the errors in `raw`.
-            fn parse(raw: &mut RawConfig) -> Option<Self> {
-                $(let $old = settings!(@parse raw, $old: $old_type $(, $old_range)?);)+
-                $(let $new = settings!(@parse raw, $new: $new_type $(, $new_range)?);)+
-                raw.check_prerequisites();
-                let config = Config { $($old: $old?,)+ };
-                Some(Self { config, automatic: Automatic::of(raw), $($new: $new?,)+ })
-            }
-
-            /// As [`Config::adopt`], for all keys.
-            pub(crate) fn adopt(&mut self, new: Self) -> Changes {
-                let mut changes = self.config.adopt(new.config);
-                $(changes.adopt(stringify!($new), &mut self.$new, new.$new);)+
-                self.automatic.adopt(new.automatic, &mut changes);
-                changes
-            }
-        }
-    };
-    (@parse $raw:ident, $name:ident: $type:ty $(, $range:expr)?) => {
-        $raw.read(stringify!($name), |text| {
-            let value = <$type as Setting>::parse(text)?;
-            $(within(&value, &$range)?;)?
-            Ok(value)
-        })
-    };
-}
-
-impl Changes {
-    /// Notes a key whose value differs, and takes the new value if the key is live.
-    pub(crate) fn adopt<T: PartialEq>(&mut self, name: &'static str, value: &mut T, new: T) {
-        let is_live = key(name).is_live;
-        let names = if is_live { &mut self.adopted } else { &mut self.postponed };
-        if *value != new && !names.contains(&name) {
-            names.push(name);
-        }
-        if is_live {
-            *value = new;
-        }
-    }
-}
-
-// A new field would break programs that construct a `Config`, so add new keys to the second group.
-settings! {{
+settings! {
     "Listeners" {
         /// Listen address of the chain server, where nodes and web pages join: `ip:port` or
         /// `[ip]:port`. Port 0 picks a free port. For several addresses, separate them with commas
         /// or repeat the flag. With `ip:port=NAME`, a client that connects there without naming a
         /// room joins the room NAME. Use that for legacy clients (clients of the plain JSON
         /// protocol), which cannot name a room.
-        chain_addr: ChainAddrs = Required("127.0.0.1:8081");
+        chain_addr: ChainAddrs = Required("127.0.0.1:8081"),
+            listens: Tcp, port: CHAIN_PORT, summary: "Address at which nodes join (required)";
         /// Listen address of the repair server, where legacy clients ask for a new neighbour after
         /// they have lost a link (RECONNECT). The client libraries (protocol 2) do not use it, but
         /// the setting is always required. By convention its port is one below the chain server's.
         /// "dis" is short for EMDisi, this server's name in the legacy protocol.
-        dis_addr: SocketAddr = Required("127.0.0.1:8080");
+        dis_addr: SocketAddr = Required("127.0.0.1:8080"),
+            listens: Tcp, port: 8080, summary: "Address for RECONNECT requests (required)";
         /// UDP listen address of the STUN server, from which clients behind a NAT learn their
         /// public address. The same port serves the relay, and EMUDP (the legacy alternative to
         /// STUN). `auto` is port 3478 on the chain server's IP, or a free port if that is taken;
         /// `off` disables it. For several addresses, separate them with commas or repeat the flag.
-        udp_addr: UdpAddrs = Default("auto");
+        udp_addr: UdpAddrs = Default("auto"), listens: Udp, port: STUN_PORT;
         /// Listen address of the legacy EMNet server, or `off`. That server stores a client's
         /// address under a six-digit id (ADD_PEER), which another client can look up once (ASK_IP).
-        emnet_addr: Option<SocketAddr> = Default("off");
+        emnet_addr: Option<SocketAddr> = Default("off"), listens: Tcp;
         /// HTTP listen address for the status page, /metrics, /livez, /readyz, /status and /api.
         /// `auto` is 127.0.0.1:9180, or a free port if that is taken; `off` disables it.
-        http_addr: HttpAddr = Default("auto");
+        http_addr: HttpAddr = Default("auto"),
+            listens: Tcp, port: DEFAULT_ADDR.port(),
+            summary: "Status page and admin API [default: 127.0.0.1:9180]";
         /// HTTP endpoints that any machine may read without the admin token. A list of livez,
         /// readyz, metrics and views (the status page, /status and /api), or `none`.
         http_open: Open = Default("livez,readyz,metrics");
@@ -241,12 +100,13 @@ settings! {{
         /// through a proxy also needs it for every endpoint that http_open does not list. With
         /// `none`, the instance makes a new token at each start, as admin.token in data_dir. The
         /// commands find it there if they run on this machine, as the instance's user or as root.
-        @live admin_token_file: Option<PathBuf> = Default("none");
+        @live admin_token_file: Option<PathBuf> = Default("none"), holds: Token;
     }
     "Data" {
         /// Directory for the Raft log, the registry (the stored state of all rooms) and this
         /// instance's identity. It is created if missing, and locked while the instance runs.
-        data_dir: PathBuf = Default("./emnetchain-data");
+        data_dir: PathBuf = Default("./emnetchain-data"),
+            holds: Directory, summary: "Data directory [default: ./emnetchain-data]";
         /// Id of this instance in its cluster, recorded in the data directory. Keep it unchanged
         /// after `cluster replace`, although that command gives the instance a new id within Raft.
         node_id: InstanceId = Default("1");
@@ -254,7 +114,7 @@ settings! {{
     "Cluster" {
         /// Listen address for Raft traffic from other instances; `off` for a single instance. A
         /// non-loopback address requires the three raft_tls keys, or insecure_cluster.
-        raft_addr: Option<SocketAddr> = Default("off");
+        raft_addr: Option<SocketAddr> = Default("off"), listens: Tcp;
         /// Ids and Raft addresses of the cluster's first instances: `1=HOST:PORT,2=HOST:PORT`. Give
         /// all instances the same list. While their data directories are empty, the listed
         /// instances bootstrap the cluster; an instance that is not listed contacts them and waits
@@ -265,13 +125,13 @@ settings! {{
         cluster_id: Option<ClusterId> = Default("auto");
         /// TLS certificate of this instance for Raft traffic (PEM). `EMNetChain cluster certs`
         /// creates all three raft_tls files.
-        raft_tls_cert: Option<PathBuf> = Default("none");
+        raft_tls_cert: Option<PathBuf> = Default("none"), holds: Pem;
         /// Private key for raft_tls_cert (PEM), without a passphrase: ECDSA P-256 or P-384,
         /// Ed25519, or RSA of 2048 to 4096 bits. The file must belong to the service's user with
         /// mode 600, or to root with mode 640 and that user's group.
-        raft_tls_key: Option<PathBuf> = Default("none");
+        raft_tls_key: Option<PathBuf> = Default("none"), holds: Pem;
         /// CA certificate of the cluster (PEM). Instances authenticate each other against it.
-        raft_tls_ca: Option<PathBuf> = Default("none");
+        raft_tls_ca: Option<PathBuf> = Default("none"), holds: Pem;
         /// Allow Raft traffic between machines without TLS. Use it only on a trusted network.
         insecure_cluster: bool = Default("false");
     }
@@ -287,7 +147,7 @@ settings! {{
         otlp_endpoint: Option<OtlpEndpoint> = Default("none");
         /// Time limit for a graceful shutdown after SIGTERM or SIGINT. Connections still open after
         /// it are closed. A second signal exits immediately.
-        shutdown_deadline: Duration = Default("10s"), Duration::ZERO..=hours(1);
+        shutdown_deadline: Duration = Default("10s") in Duration::ZERO..=hours(1);
     }
     "Clients" {
         /// Addresses of the chain servers that nodes are told to fail over to. A list of
@@ -295,11 +155,11 @@ settings! {{
         /// instances. Set it if clients must use other addresses, for example when the instances
         /// are behind a NAT or in containers with published ports. Legacy clients do not get the
         /// list.
-        @live client_servers: HostPorts = Default("auto");
+        @live client_servers: HostPorts = Default("auto"), port: CHAIN_PORT;
         /// Addresses of the STUN servers that nodes are told to use. A list of `HOST[:PORT]`
         /// (default port: 3478), or `none`. `auto` lists the built-in relay's relay_addresses, and
         /// the UDP listen addresses of all instances. Legacy clients do not get the list.
-        @live client_reflectors: HostPorts = Default("auto");
+        @live client_reflectors: HostPorts = Default("auto"), port: STUN_PORT;
         /// Which rooms a node may join. `open` allows any name. `listed` allows only the unnamed
         /// room, rooms created with `EMNetChain room create`, the room that chain_addr names for
         /// the node's port, and the room for which the node has a valid access token. It is checked
@@ -308,9 +168,9 @@ settings! {{
         /// TLS certificate chain presented to clients (PEM). With it, the client ports accept TLS
         /// 1.3 as well as plaintext. Prefer a P-256 key, because an RSA key about doubles the CPU
         /// time of each reconnect.
-        @live client_tls_cert: Option<PathBuf> = Default("none");
+        @live client_tls_cert: Option<PathBuf> = Default("none"), holds: Pem;
         /// Private key for client_tls_cert (PEM), readable only by its owner.
-        @live client_tls_key: Option<PathBuf> = Default("none");
+        @live client_tls_key: Option<PathBuf> = Default("none"), holds: Pem;
         /// Which IP addresses a client may announce for its UDP sockets. `source-ip`: only the
         /// address that it connects from. `any`: any address, which lets a client direct its
         /// neighbours' traffic at a third party. `auto`: `any` for clients on loopback or a private
@@ -331,32 +191,32 @@ settings! {{
         /// more than half of connections_max are open. At the limit, each new connection evicts
         /// that address's oldest idle connection. Once an address has reached seven eighths of the
         /// limit, its new nodes are sent to another instance. A member that reconnects is exempt.
-        @live connections_per_address_max: usize = Default("256"), 1..=10_000_000;
+        @live connections_per_address_max: usize = Default("256") in 1..=10_000_000;
         /// Maximum idle connections, that is, connections without a pending request. At the limit,
         /// the instance closes the oldest idle connection of the address (or IPv6 /48) that has the
         /// most.
-        @live silent_connections_max: usize = Default("4096"), 1..=10_000_000;
+        @live silent_connections_max: usize = Default("4096") in 1..=10_000_000;
         /// Timeout for a new connection to send its first complete request. The connection is then
         /// closed.
         @live first_message_deadline: Duration =
-            Default("60s"), Duration::from_millis(100)..=hours(1);
+            Default("60s") in Duration::from_millis(100)..=hours(1);
         /// Idle timeout between two requests on a connection to the legacy EMNet server. The
         /// connection is then closed.
-        @live idle_deadline: Duration = Default("10min"), seconds(1)..=days(1);
+        @live idle_deadline: Duration = Default("10min") in seconds(1)..=days(1);
         /// Timeout for a client to read a response. The connection is then closed, but the response
         /// is kept and sent again when the client retries.
-        @live write_deadline: Duration = Default("5s"), Duration::from_millis(100)..=hours(1);
+        @live write_deadline: Duration = Default("5s") in Duration::from_millis(100)..=hours(1);
     }
     "UDP rate limits" {
         /// Maximum UDP responses per second, over all senders. Excess requests are dropped.
-        @live udp_answers_max: u32 = Default("20000"), 1..=10_000_000;
+        @live udp_answers_max: u32 = Default("20000") in 1..=10_000_000;
         /// Maximum UDP responses per second to one sender (IPv6: one /64). An IPv6 /48 gets sixteen
         /// times as many. Senders on loopback or a private network get twenty times this rate, and
         /// twenty times the burst.
-        @live udp_answers_per_address_max: u32 = Default("50"), 1..=10_000_000;
+        @live udp_answers_per_address_max: u32 = Default("50") in 1..=10_000_000;
         /// Maximum burst of UDP responses to one sender. A node needs two responses to join, and
         /// all nodes behind one NAT count as one sender.
-        @live udp_burst_per_address_max: u32 = Default("500"), 1..=10_000_000;
+        @live udp_burst_per_address_max: u32 = Default("500") in 1..=10_000_000;
     }
     "Registry" {
         /// How long the clients of a failed instance have to reconnect and keep their positions in
@@ -364,46 +224,43 @@ settings! {{
         /// Protocol 2 nodes get extra time, two fifths of the setting `gather`: with the defaults,
         /// 12 s in all. Like all times of the registry, it counts only while the cluster has a
         /// leader.
-        @live resume_grace: Duration = Default("10s"), Duration::ZERO..=hours(24);
+        @live resume_grace: Duration = Default("10s") in Duration::ZERO..=hours(24);
         /// How long the repair of a broken chain waits for unresponsive clients inside the gap.
         /// After this time it bypasses them, and links the clients on either side.
-        @live gather: Duration = Default("5s"), Duration::ZERO..=hours(24);
+        @live gather: Duration = Default("5s") in Duration::ZERO..=hours(24);
         /// How long a request for a neighbour may stay pending. The request is then dropped.
-        @live ask_max: Duration = Default("24h"), seconds(1)..=days(3650);
+        @live ask_max: Duration = Default("24h") in seconds(1)..=days(3650);
         /// How long the results of completed legacy repairs, EMNet entries, and the state of a room
         /// without clients are kept. It also applies to a client that was reported lost and has no
         /// neighbour: that client is kept for this time or for ask_max, whichever is longer, but
         /// never beyond client_retention.
-        @live retention: Duration = Default("10min"), seconds(1)..=days(3650);
+        @live retention: Duration = Default("10min") in seconds(1)..=days(3650);
         /// How long a client is kept without a session, a request or a new link; 0 means forever.
         /// If set, it is also the default for abandoned_retention.
-        @live client_retention: Duration = Default("30d"), Duration::ZERO..=days(3650);
+        @live client_retention: Duration = Default("30d") in Duration::ZERO..=days(3650);
         /// Maximum clients in the registry, over all rooms. At the limit, each new client evicts an
         /// existing client.
-        @live clients_max: u64 = Default("2000000"), 1..=1_000_000_000;
+        @live clients_max: u64 = Default("2000000") in 1..=1_000_000_000;
         /// Maximum clients from one public address (IPv6: one /64; a /48 may have four times as
         /// many). The limit applies only while the registry holds more than half of clients_max. A
         /// further client then evicts a client of the same address: the oldest that has neither a
         /// session nor a live neighbour, or otherwise a recent arrival. Capped at an eighth of
         /// clients_max.
-        @live clients_per_source_max: u64 = Default("4096"), 1..=1_000_000_000;
+        @live clients_per_source_max: u64 = Default("4096") in 1..=1_000_000_000;
         /// Maximum pending legacy repair requests (RECONNECT) from sockets that belong to no known
         /// chain. The results of the same number of completed repairs are kept.
-        @live repairs_max: u64 = Default("200000"), 1..=1_000_000_000;
+        @live repairs_max: u64 = Default("200000") in 1..=1_000_000_000;
         /// Maximum pending legacy repair requests from one public address. The limit applies only
         /// while more than half of repairs_max are pending. A further request then evicts that
         /// address's oldest request. Capped at an eighth of repairs_max.
-        @live repairs_per_source_max: u64 = Default("256"), 1..=1_000_000_000;
+        @live repairs_per_source_max: u64 = Default("256") in 1..=1_000_000_000;
         /// Maximum entries of the legacy EMNet server (see emnet_addr). It must stay below the
         /// million possible ids, so that a free id is found quickly.
-        @live peers_max: u64 = Default("200000"), 1..=900_000;
+        @live peers_max: u64 = Default("200000") in 1..=900_000;
         /// Maximum EMNet entries from one public address. The limit applies only while more than
         /// half of peers_max are in use. A further entry then evicts that address's oldest entry.
         /// Capped at an eighth of peers_max.
-        @live peers_per_source_max: u64 = Default("2048"), 1..=900_000;
-    }
-} {
-    "Registry" {
+        @live peers_per_source_max: u64 = Default("2048") in 1..=900_000;
         /// How long the registry keeps a protocol 2 client that has neither a session nor a live
         /// neighbour. With 0, only client_retention applies. `auto` is 1h, or client_retention
         /// if that is set. Legacy clients are exempt.
@@ -424,7 +281,8 @@ settings! {{
         /// of at least 32 characters, one per line, and Ed25519, P-256 or RSA keys in PEM. If it
         /// holds a secret, it must be readable only by its owner. Give all instances the same
         /// keys.
-        @live access_keys_file: Option<PathBuf> = Default("none");
+        @live access_keys_file: Option<PathBuf> = Default("none"),
+            holds: AccessKeys, required_if: ("access_tokens", "required");
         /// Whether a node needs an access token to join. With `required`, every room, including
         /// the unnamed room, refuses a new node that has neither an access token nor the
         /// room's shared token (see `room create`). Legacy clients are then always refused.
@@ -434,7 +292,8 @@ settings! {{
         /// The audience that this service expects in the `aud` claim of access tokens. A token
         /// that has this claim is refused unless it names the audience. With `none`, every token
         /// that has the claim is refused.
-        @live access_audience: TokenAudience = Default("none");
+        @live access_audience: TokenAudience = Default("none"),
+            required_if: ("access_audience_required", "on");
         /// Whether an access token without the claim `aud` is refused. `auto` is `on` if
         /// access_audience is set. Use `off` until your back end names the audience in every token.
         @live access_audience_required: AudienceRule = Default("auto");
@@ -474,26 +333,28 @@ settings! {{
         /// UDP and four for TCP. An IP without a port uses this instance's listening ports, or 3478
         /// for an external server. `auto` lists this machine's addresses; set it behind a NAT or a
         /// load balancer. Each address must reach this instance and no other.
-        @live relay_addresses: Vec<PublicAddress> = Default("auto");
+        @live relay_addresses: Vec<PublicAddress> = Default("auto"),
+            required_if: ("relay", "external");
         /// File with the secret of the external TURN server (coturn: static-auth-secret),
         /// readable only by its owner.
-        @live relay_secret_file: Option<PathBuf> = Default("none");
+        @live relay_secret_file: Option<PathBuf> = Default("none"),
+            holds: Token, required_if: ("relay", "external");
         /// How long a client can use its relay credential to create an allocation (its address on
         /// the relay). Existing allocations keep working after the credential has expired.
-        @live relay_credential_ttl: Duration = Default("10min"), seconds(1)..=hours(24);
+        @live relay_credential_ttl: Duration = Default("10min") in seconds(1)..=hours(24);
         /// Maximum bits per second that are relayed for one link, in each direction: a number
         /// followed by kbit, Mbit or Gbit (or kbps, Mbps, Gbps). Excess packets are dropped.
-        @live relay_link_rate_max: BitRate = Default("10Mbit"), BitRate::RANGE;
+        @live relay_link_rate_max: BitRate = Default("10Mbit") in BitRate::RANGE;
         /// Maximum bits per second that this instance relays. At the limit, each sending address
         /// (IPv6: each /48) gets a fair share.
-        @live relay_rate_max: BitRate = Default("100Mbit"), BitRate::RANGE;
+        @live relay_rate_max: BitRate = Default("100Mbit") in BitRate::RANGE;
         /// Maximum relay allocations on this instance. A relayed link uses two, one for each end.
-        @live relay_allocations_max: usize = Default("20000"), 2..=1_000_000;
+        @live relay_allocations_max: usize = Default("20000") in 2..=1_000_000;
         /// Maximum relay allocations from one public address (IPv6: one /48). Applies while at
         /// least half of relay_allocations_max are in use.
-        @live relay_allocations_per_address_max: usize = Default("256"), 1..=1_000_000;
+        @live relay_allocations_per_address_max: usize = Default("256") in 1..=1_000_000;
     }
-}}
+}
 
 impl Config {
     /// Returns the key with that name, if there is one.
@@ -639,7 +500,7 @@ mod tests {
     fn every_key_says_what_it_means() {
         for key in Config::KEYS {
             assert!(key.help.trim().ends_with('.'), "{}", key.name);
-            if let Default(text) = key.preset {
+            if let Preset::Default(text) = key.preset {
                 let mut flags = vec![(key.name, text)];
                 flags.extend(ADDRS);
                 from_flags(&flags).unwrap_or_else(|error| panic!("{}: {error}", key.name));

@@ -14,7 +14,10 @@ use std::{
 use toml::de::{DeTable, DeValue};
 
 use super::{
-    Config, ConfigError, Key, Origin, Preset, Setting, ValueError, near, spelling::canonical,
+    Config, ConfigError, Key, Origin, Preset, Setting, ValueError, key,
+    key::{PathContent, Protocol},
+    near,
+    spelling::canonical,
 };
 use crate::platform::{
     secrets::read_token,
@@ -23,30 +26,6 @@ use crate::platform::{
 
 /// The largest configuration file, in MiB: a hundred times the size of the generated file.
 const FILE_MIB_MAX: u64 = 1;
-
-/// The keys of TCP listeners.
-const CONNECTION_LISTENERS: [&str; 5] =
-    ["chain_addr", "dis_addr", "emnet_addr", "http_addr", "raft_addr"];
-
-/// The keys that name files which must exist.
-const FILES: [&str; 8] = [
-    "access_keys_file",
-    "admin_token_file",
-    "client_tls_cert",
-    "client_tls_key",
-    "raft_tls_ca",
-    "raft_tls_cert",
-    "raft_tls_key",
-    "relay_secret_file",
-];
-
-/// A key, and the value of another key that makes it required.
-const PREREQUISITES: [(&str, &str, &str); 4] = [
-    ("access_keys_file", "access_tokens", "required"),
-    ("access_audience", "access_audience_required", "on"),
-    ("relay_addresses", "relay", "external"),
-    ("relay_secret_file", "relay", "external"),
-];
 
 /// Returns whether two listen addresses conflict. A wildcard covers every address of its family,
 /// and the IPv6 wildcard covers IPv4 too.
@@ -121,10 +100,11 @@ impl RawConfig {
 
     /// Records an error for each key that another key requires, but that has no value.
     pub(super) fn check_prerequisites(&mut self) {
-        for (name, other, value) in PREREQUISITES {
+        for &Key { name, preset, extras, .. } in Config::KEYS {
+            let Some((other, value)) = extras.required_if else { continue };
             let is_required =
                 self.text(key(other)).is_some_and(|it| it.trim().eq_ignore_ascii_case(value));
-            let (Preset::Default(unset) | Preset::Required(unset)) = key(name).preset;
+            let (Preset::Default(unset) | Preset::Required(unset)) = preset;
             let is_missing = self.text(key(name)).is_none_or(|it| ["", unset].contains(&it.trim()));
             if is_required && is_missing && self.are_valid(&[name]) {
                 let why = format!("it is missing, though {other} is `{value}`").into();
@@ -135,10 +115,9 @@ impl RawConfig {
 
     /// Records an error for each listener whose address is already taken by another.
     pub(super) fn check_addresses(&mut self) {
-        // TCP and UDP ports do not conflict.
-        let connections = CONNECTION_LISTENERS.iter().flat_map(|name| self.addresses(name));
-        let connections: Vec<_> = connections.collect();
-        for listeners in [connections, self.addresses("udp_addr").collect()] {
+        for protocol in [Protocol::Tcp, Protocol::Udp] {
+            let keys = Config::KEYS.iter().filter(|key| key.extras.listens == Some(protocol));
+            let listeners = Vec::from_iter(keys.flat_map(|key| self.addresses(key.name)));
             let mut seen: Vec<(SocketAddr, Origin)> = Vec::new();
             for (address, place) in listeners {
                 match seen.iter().find(|(other, _)| overlap(*other, address)) {
@@ -164,33 +143,31 @@ impl RawConfig {
         })
     }
 
-    /// Records an error for each file with a secret or a certificate that cannot be read.
+    /// Records an error for each path that does not hold what its key needs.
     pub(super) fn check_files(&mut self) {
-        if let Some((place, path)) = self.values.get("data_dir")
-            && fs::metadata(path.trim()).is_ok_and(|there| !there.is_dir())
-        {
-            let why = format!("{} is not a directory", path.trim()).into();
-            self.errors.push(ConfigError::BadValue { place: place.clone(), why });
-        }
-        for name in FILES {
-            let Some((place, path)) = self.values.get(name) else { continue };
-            let path = path.trim();
-            if path.is_empty() || path == "none" {
+        for key in Config::KEYS {
+            let Some(content) = key.extras.holds else { continue };
+            let text = self.text(key).map_or("", str::trim);
+            if text.is_empty() || (text == "none" && content != PathContent::Directory) {
                 continue;
             }
-            let (path, place) = (Path::new(path), place.clone());
-            if matches!(name, "admin_token_file" | "relay_secret_file") {
-                let why = read_token(path).err();
-                self.errors.extend(why.map(|it| ConfigError::BadValue { place, why: it.into() }));
-            } else if name == "access_keys_file" {
-                let why = match crate::server::AccessKeys::read(path) {
-                    Ok(keys) => keys.flaw().map(|flaw| format!("{}, {flaw}", path.display())),
-                    Err(error) => Some(error.to_string()),
-                };
-                self.errors.extend(why.map(|why| ConfigError::BadValue { place, why: why.into() }));
-            } else if let Err(source) = read_text(path) {
-                self.errors.push(ConfigError::NoFile { place, path: path.to_owned(), source });
-            }
+            let (path, place) = (Path::new(text), self.origin(key.name));
+            let why = match content {
+                PathContent::AccessKeys => match crate::server::AccessKeys::read(path) {
+                    Ok(keys) => keys.flaw().map(|flaw| format!("{text}, {flaw}").into()),
+                    Err(error) => Some(error.to_string().into()),
+                },
+                PathContent::Directory => (path.exists() && !path.is_dir())
+                    .then(|| format!("{text} is not a directory").into()),
+                PathContent::Pem => {
+                    let (source, path) = (read_text(path).err(), path.to_owned());
+                    let error = source.map(|source| ConfigError::NoFile { place, path, source });
+                    self.errors.extend(error);
+                    continue;
+                }
+                PathContent::Token => read_token(path).err().map(Into::into),
+            };
+            self.errors.extend(why.map(|why| ConfigError::BadValue { place, why }));
         }
     }
 
@@ -259,11 +236,6 @@ fn lookalike(line: &str) -> Option<String> {
         };
         Some(format!("{name} (U+{:04X})", u32::from(c)))
     })
-}
-
-/// Returns the key of that name. Panics if there is none.
-pub fn key(name: &str) -> &'static Key {
-    Config::key(name).expect("the key exists")
 }
 
 /// Reads the file, or standard input for `-`, up to the limit.

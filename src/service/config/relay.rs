@@ -16,6 +16,7 @@ const ADDRESSES_MAX: usize = 4;
 
 impl Setting for RelayMode {
     const PLACEHOLDER: &'static str = "MODE";
+    const ON_OFF: [Option<&'static str>; 2] = [Some("on"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("on", Self::BuiltIn), ("external", Self::External), ("off", Self::Off)])
@@ -25,6 +26,7 @@ impl Setting for RelayMode {
 impl Setting for Vec<PublicAddress> {
     const PLACEHOLDER: &'static str = "ADDR";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), None];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "auto" {
@@ -71,7 +73,7 @@ fn addresses(text: &str) -> Result<Vec<PublicAddress>, ValueError> {
 
 /// Bits per second.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
-pub(crate) struct BitRate(pub(super) u64);
+pub struct BitRate(pub(super) u64);
 
 impl BitRate {
     pub(super) const RANGE: RangeInclusive<Self> = Self(64_000)..=Self(1_000_000_000_000);
@@ -124,17 +126,17 @@ impl FormatSetting for BitRate {
 mod tests {
     use super::*;
     use crate::{
-        config::{Settings, Sources, key},
+        config::{Config, Sources, key},
         relay::RelayOptions,
     };
 
-    fn read(flags: &[(&str, &str)]) -> Result<Settings, String> {
+    fn read(flags: &[(&str, &str)]) -> Result<Config, String> {
         let mut sources = Sources::default();
         let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
         for (name, text) in flags.iter().chain(&addresses) {
             sources.give_flag(key(name), text.into());
         }
-        sources.settings().map_err(|errors| errors.to_string())
+        sources.read().map_err(|errors| errors.to_string())
     }
 
     #[test]

@@ -18,7 +18,7 @@ impl Setting for TokenAudience {
 
 /// The value of `access_tokens`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TokenRule {
+pub enum TokenRule {
     Auto,
     Optional,
     Required,
@@ -36,10 +36,11 @@ impl Setting for TokenRule {
 
 /// The value of `access_audience_required`; `None` for `auto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AudienceRule(pub(super) Option<bool>);
+pub struct AudienceRule(pub(super) Option<bool>);
 
 impl Setting for AudienceRule {
     const PLACEHOLDER: &'static str = "auto|on|off";
+    const ON_OFF: [Option<&'static str>; 2] = [Some("on"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("auto", None), ("on", Some(true)), ("off", Some(false))]).map(Self)

@@ -5,15 +5,12 @@ use std::{
     collections::BTreeMap,
     ffi::OsString,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
 };
 
 use super::{
-    Config, ConfigError, ConfigErrors, Key, Origin, Setting, Settings, near,
-    raw::{RawConfig, key},
-    template,
+    Config, ConfigError, ConfigErrors, Key, Origin, Setting, key, near, raw::RawConfig, template,
+    warning_about,
 };
-use crate::base::mutex;
 
 /// The flags, environment variables and file that configure an instance. Each read opens the file
 /// again, which is how a running instance reloads it.
@@ -22,9 +19,6 @@ pub struct Sources {
     flags: BTreeMap<&'static str, OsString>,
     environment: BTreeMap<&'static str, OsString>,
     file: Option<PathBuf>,
-    /// The result of [`Self::read`], for `instance::run`. That released pair of functions passes
-    /// only the [`Config`] on, and a pipe cannot be read twice.
-    for_start: Arc<Mutex<Option<Settings>>>,
 }
 
 impl Sources {
@@ -58,32 +52,34 @@ impl Sources {
     /// # Errors
     /// Every error in the configuration.
     pub fn read(&self) -> Result<Config, ConfigErrors> {
-        Ok(mutex::lock(&self.for_start).insert(self.settings()?).config.clone())
-    }
-
-    /// Parses and validates all settings.
-    pub(crate) fn settings(&self) -> Result<Settings, ConfigErrors> {
         let mut raw = self.collect();
         read(&mut raw).filter(|_| raw.errors.is_empty()).ok_or(ConfigErrors(raw.errors))
     }
 
-    /// Completes a program's `config` with the other settings that [`Self::read`] has returned, or
-    /// with their defaults if the program has built its `config` itself.
-    pub(crate) fn settings_with(&self, config: Config) -> Settings {
-        let defaults = || {
-            let settings = Settings::parse(&mut RawConfig::default().without_invalid());
-            Settings { automatic: Default::default(), ..settings.expect("the presets are valid") }
-        };
-        Settings { config, ..mutex::lock(&self.for_start).clone().unwrap_or_else(defaults) }
-    }
-
     /// Validates as [`Self::read`] does. Also opens the files that the configuration names, and
-    /// checks `variables` for misspelt names.
+    /// checks `variables` for misspelt names. Returns a warning if the settings are unwise
+    /// together. It reads the sources only once, because the file may be a pipe.
     ///
     /// # Errors
     /// Every error in the configuration.
-    pub fn check<'a>(&self, variables: impl Iterator<Item = &'a str>) -> Result<(), ConfigErrors> {
-        check_with_warning(self, variables).map(drop)
+    pub fn check<'a>(
+        &self,
+        variables: impl Iterator<Item = &'a str>,
+    ) -> Result<Option<String>, ConfigErrors> {
+        let mut raw = self.collect();
+        let config = read(&mut raw);
+        raw.check_files();
+        config.as_ref().inspect(|it| it.check_certificates(&mut raw));
+        let mut errors = raw.errors;
+        let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
+        for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
+            if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
+                let hint = near(name, known.iter().map(String::as_str));
+                errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
+            }
+        }
+        let warning = config.and_then(|it| warning_about(&it));
+        if errors.is_empty() { Ok(warning) } else { Err(ConfigErrors(errors)) }
     }
 
     /// Parses a single key, for commands that need nothing else. The file is read if neither a flag
@@ -111,7 +107,7 @@ impl Sources {
     /// Every other error in the configuration.
     pub fn page(&self) -> Result<String, ConfigErrors> {
         let mut raw = self.collect();
-        Settings::parse(&mut raw);
+        Config::parse(&mut raw);
         raw.check_addresses();
         raw.errors.retain(|error| !matches!(error, ConfigError::Missing { .. }));
         if raw.errors.is_empty() {
@@ -156,37 +152,18 @@ impl Sources {
     }
 }
 
-/// As [`Sources::check`], and returns a warning if the settings are unwise together. It reads the
-/// sources only once, because the file may be a pipe.
-///
-/// # Errors
-/// Every error in the configuration.
-pub fn check_with_warning<'a>(
-    sources: &Sources,
-    variables: impl Iterator<Item = &'a str>,
-) -> Result<Option<String>, ConfigErrors> {
-    let mut raw = sources.collect();
-    let config = read(&mut raw);
-    raw.check_files();
-    config.as_ref().inspect(|it| it.config.check_certificates(&mut raw));
-    let mut errors = raw.errors;
-    let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
-    for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
-        if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
-            let hint = near(name, known.iter().map(String::as_str));
-            errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
-        }
-    }
-    let warning = config.and_then(|it| super::warning_about(&it.config));
-    if errors.is_empty() { Ok(warning) } else { Err(ConfigErrors(errors)) }
-}
-
 /// Parses a configuration, and records all errors in `raw`. Invalid keys get their presets, so
 /// that the constraints between the other keys are still checked.
-pub(super) fn read(raw: &mut RawConfig) -> Option<Settings> {
-    let settings = Settings::parse(raw).or_else(|| Settings::parse(&mut raw.without_invalid()));
+pub(super) fn read(raw: &mut RawConfig) -> Option<Config> {
+    let config = Config::parse(raw).or_else(|| Config::parse(&mut raw.without_invalid()));
     raw.check_addresses();
-    settings.inspect(|it| it.config.check_cluster(raw))
+    let mut config = config?;
+    config.check_cluster(raw);
+    // An operator who has chosen how long clients are kept must not lose some of them sooner.
+    if raw.text(key("client_retention")).is_some() {
+        config.abandoned_retention.0.get_or_insert(config.client_retention);
+    }
+    Some(config)
 }
 
 #[cfg(test)]

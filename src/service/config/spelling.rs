@@ -5,10 +5,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::Key;
-use crate::{base::host_port, net::directory::STUN_PORT, ops::http::DEFAULT_ADDR};
-
-const CHAIN_PORT: u16 = 8081;
-const REPAIR_PORT: u16 = 8080;
+use crate::base::host_port;
 
 /// Returns whether a word switches something on or off; `None` for any other text.
 pub fn switch(text: &str) -> Option<bool> {
@@ -21,7 +18,7 @@ pub fn switch(text: &str) -> Option<bool> {
 
 /// Returns a value of `key` as its help text spells it.
 pub(super) fn canonical(key: &Key, text: String) -> String {
-    let (on, off) = keywords(key);
+    let [on, off] = key.on_off;
     let keyword = match switch(text.trim()) {
         Some(true) => on,
         Some(false) => off,
@@ -30,15 +27,8 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
     if let Some(keyword) = keyword {
         return keyword.to_owned();
     }
-    let (port, portless): (u16, fn(&str) -> Option<String>) = match key.name {
-        "chain_addr" => (CHAIN_PORT, listen_ip),
-        "dis_addr" => (REPAIR_PORT, listen_ip),
-        "udp_addr" => (STUN_PORT, listen_ip),
-        "http_addr" => (DEFAULT_ADDR.port(), listen_ip),
-        "client_servers" => (CHAIN_PORT, advertised_host),
-        "client_reflectors" => (STUN_PORT, advertised_host),
-        _ => return text,
-    };
+    let Some(port) = key.extras.port else { return text };
+    let portless = if key.extras.listens.is_some() { listen_ip } else { advertised_host };
     let complete = |item: &str| {
         // An address of the chain server may be followed by `=CHAIN`.
         let (address, chain) = item.split_at(item.find('=').unwrap_or(item.len()));
@@ -46,23 +36,6 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
             .map_or_else(|| item.to_owned(), |host| format!("{host}:{port}{chain}"))
     };
     text.split(',').map(complete).collect::<Vec<_>>().join(",")
-}
-
-/// Returns a key's own words for on and for off.
-fn keywords(key: &Key) -> (Option<&'static str>, Option<&'static str>) {
-    match (key.name, key.placeholder) {
-        (_, "true|false") => (Some("true"), Some("false")),
-        ("relay", _) | (_, "on|off" | "auto|on|off") => (Some("on"), Some("off")),
-        ("udp_addr" | "http_addr", _) => (Some("auto"), Some("off")),
-        ("client_servers" | "client_reflectors", _) => (Some("auto"), Some("none")),
-        ("relay_addresses", _) => (Some("auto"), None),
-        // An empty list is `none`, which leaves nothing but the automatic URLs.
-        ("web_urls", _) => (Some("auto"), Some("auto")),
-        ("web_origins" | "web_proxies", _) => (None, Some("none")),
-        ("emnet_addr" | "raft_addr", _) => (None, Some("off")),
-        ("http_open" | "initial_cluster" | "otlp_endpoint", _) => (None, Some("none")),
-        _ => (None, None),
-    }
 }
 
 /// Accepts an IP address. IPv6 needs its brackets, or `::1:8080` would be taken for one.
@@ -102,7 +75,7 @@ mod tests {
         std::fs::write(&file, others.concat() + line).unwrap();
         let mut sources = Sources::default();
         sources.give_file(file.path().to_owned());
-        sources.settings().map(|it| format!("{it:?}")).map_err(|errors| errors.to_string())
+        sources.read().map(|it| format!("{it:?}")).map_err(|errors| errors.to_string())
     }
 
     #[track_caller]

@@ -22,6 +22,9 @@ pub trait Setting: Sized {
     /// Whether a value is a list, separated by commas.
     const IS_LIST: bool = false;
 
+    /// The type's own words for on and for off, for which `true`, `no` and the like may stand.
+    const ON_OFF: [Option<&'static str>; 2] = [None, None];
+
     /// Parses a value. The text has been trimmed.
     ///
     /// # Errors
@@ -61,6 +64,7 @@ impl Setting for SocketAddr {
 
 impl Setting for Option<SocketAddr> {
     const PLACEHOLDER: &'static str = "ADDR";
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "off" { Ok(None) } else { SocketAddr::parse(text).map(Some) }
@@ -110,46 +114,42 @@ impl Setting for ChainsOpen {
     }
 }
 
-/// The listen addresses for STUN and EMUDP; empty for `off` and for `auto`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct UdpAddrs(pub Vec<SocketAddr>);
+/// The listen addresses for STUN and EMUDP; `None` for `auto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UdpAddrs(pub Option<Vec<SocketAddr>>);
 
 impl Setting for UdpAddrs {
     const PLACEHOLDER: &'static str = "ADDR";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        if text == "off" || text == "auto" {
-            return Ok(Self::default());
-        }
-        let addresses = text.split(',').map(|part| SocketAddr::parse(part.trim()));
-        addresses.collect::<Result<_, _>>().map(Self)
+        (text != "auto").then(|| list(text, "off", SocketAddr::parse)).transpose().map(Self)
     }
 }
 
-/// Advertised addresses; clients resolve the host names. Empty for `none` and for `auto`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct HostPorts(pub Vec<String>);
+/// Advertised addresses; clients resolve the host names. `None` for `auto`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostPorts(pub Option<Vec<String>>);
 
 impl Setting for HostPorts {
     const PLACEHOLDER: &'static str = "HOST:PORT";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        if text == "none" || text == "auto" {
-            return Ok(Self::default());
-        }
         let address = |text: &str| {
             let is_good = crate::base::host_port::split(text).is_some();
             let wrong = || ValueError(format!("{text:?} is not an address; write HOST:PORT"));
             is_good.then(|| text.to_owned()).ok_or_else(wrong)
         };
-        text.split(',').map(|part| address(part.trim())).collect::<Result<_, _>>().map(Self)
+        (text != "auto").then(|| list(text, "none", address)).transpose().map(Self)
     }
 }
 
 impl Setting for HttpAddr {
     const PLACEHOLDER: &'static str = "ADDR";
+    const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         match text {
@@ -163,6 +163,7 @@ impl Setting for HttpAddr {
 impl Setting for Open {
     const PLACEHOLDER: &'static str = "NAMES";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).map_err(|name| {
@@ -186,6 +187,18 @@ impl Setting for LogFormat {
     fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("text", Self::Text), ("json", Self::Json)])
     }
+}
+
+/// Parses a list. `empty` is the word for a list without items.
+pub(super) fn list<T>(
+    text: &str,
+    empty: &str,
+    item: impl Fn(&str) -> Result<T, ValueError>,
+) -> Result<Vec<T>, ValueError> {
+    if text.eq_ignore_ascii_case(empty) {
+        return Ok(Vec::new());
+    }
+    text.split(',').map(|it| item(it.trim())).collect()
 }
 
 pub(super) fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, ValueError> {
@@ -213,6 +226,7 @@ impl Setting for LogLevel {
 
 impl Setting for Option<OtlpEndpoint> {
     const PLACEHOLDER: &'static str = "URL";
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         if text == "none" {
@@ -257,6 +271,7 @@ impl Setting for Option<PathBuf> {
 impl Setting for bool {
     const PLACEHOLDER: &'static str = "true|false";
     const IS_SWITCH: Self = true;
+    const ON_OFF: [Option<&'static str>; 2] = [Some("true"), Some("false")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("true", true), ("false", false)])
@@ -265,10 +280,11 @@ impl Setting for bool {
 
 /// A switch that is written `on` or `off`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct OnOff(pub(crate) bool);
+pub struct OnOff(pub(crate) bool);
 
 impl Setting for OnOff {
     const PLACEHOLDER: &'static str = "on|off";
+    const ON_OFF: [Option<&'static str>; 2] = [Some("on"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         choose(text, &[("on", Self(true)), ("off", Self(false))])
@@ -277,7 +293,7 @@ impl Setting for OnOff {
 
 /// A time of up to ten years, or `None` for `auto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct AutoRetention(pub(super) Option<Duration>);
+pub struct AutoRetention(pub(super) Option<Duration>);
 
 impl Setting for AutoRetention {
     const PLACEHOLDER: &'static str = Duration::PLACEHOLDER;
@@ -456,7 +472,7 @@ mod tests {
 
     #[test]
     fn udp_and_chain_listeners_accept_address_lists() {
-        let of = |text| UdpAddrs::parse(text).map(|UdpAddrs(all)| all.len());
+        let of = |text| UdpAddrs::parse(text).map(|UdpAddrs(all)| all.unwrap().len());
         for (text, count) in [
             ("off", 0),
             ("0.0.0.0:3478", 1),

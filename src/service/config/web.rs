@@ -1,6 +1,6 @@
 //! The types of the settings for browsers.
 
-use super::{Setting, ValueError};
+use super::{Setting, ValueError, value::list};
 use crate::{
     base::{network::IpNetwork, web_url::WebSocketUrl},
     server::WebOrigin,
@@ -13,6 +13,7 @@ const URL_BYTES_MAX: usize = 200;
 impl Setting for Vec<WebOrigin> {
     const PLACEHOLDER: &'static str = "ORIGIN";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         list(text, "none", origin)
@@ -22,6 +23,7 @@ impl Setting for Vec<WebOrigin> {
 impl Setting for Vec<IpNetwork> {
     const PLACEHOLDER: &'static str = "NETWORK";
     const IS_LIST: bool = true;
+    const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         list(text, "none", |it| it.parse().map_err(|error| ValueError(format!("{error}"))))
@@ -31,6 +33,8 @@ impl Setting for Vec<IpNetwork> {
 impl Setting for Vec<WebSocketUrl> {
     const PLACEHOLDER: &'static str = "URL";
     const IS_LIST: bool = true;
+    // An empty list leaves nothing but the automatic URLs.
+    const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("auto")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let urls = list(text, "auto", |it| match it.len() {
@@ -42,18 +46,6 @@ impl Setting for Vec<WebSocketUrl> {
             count => Err(ValueError(format!("these are {count} URLs; at most {URLS_MAX} fit"))),
         }
     }
-}
-
-/// `empty` is the word for a list without items.
-fn list<T>(
-    text: &str,
-    empty: &str,
-    item: impl Fn(&str) -> Result<T, ValueError>,
-) -> Result<Vec<T>, ValueError> {
-    if text.eq_ignore_ascii_case(empty) {
-        return Ok(Vec::new());
-    }
-    text.split(',').map(|it| item(it.trim())).collect()
 }
 
 fn origin(text: &str) -> Result<WebOrigin, ValueError> {

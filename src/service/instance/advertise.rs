@@ -13,7 +13,7 @@ use tokio::{sync::watch, time::sleep};
 
 use crate::{
     cluster::{Cluster, handshake::handshaker::Handshaker, rpc::transport::Transport},
-    config::Automatic,
+    config::Config,
     net::directory::{ClientAddrs, Directory, port_for},
     relay::{PublicAddress, RelayMode, RelayOptions},
     server::Servers,
@@ -27,7 +27,7 @@ pub(super) struct Advertiser {
     own: ClientAddrs,
     handshaker: Handshaker,
     resolver: Arc<dyn Transport>,
-    automatic: watch::Receiver<Automatic>,
+    config: watch::Receiver<Config>,
     relay: watch::Receiver<RelayOptions>,
     directory: watch::Sender<Directory>,
 }
@@ -37,11 +37,11 @@ impl Advertiser {
         servers: &Servers,
         cluster: &Cluster,
         resolver: Arc<dyn Transport>,
-        automatic: watch::Receiver<Automatic>,
+        config: watch::Receiver<Config>,
         relay: watch::Receiver<RelayOptions>,
     ) -> Self {
         let (own, directory) = (servers.client_addrs(), servers.directory());
-        Self { own, handshaker: cluster.handshaker.clone(), resolver, automatic, relay, directory }
+        Self { own, handshaker: cluster.handshaker.clone(), resolver, config, relay, directory }
     }
 
     /// Runs as long as the instance does.
@@ -63,7 +63,7 @@ impl Advertiser {
             tokio::select! {
                 Ok(()) = roster.changed() => {}
                 Ok(()) = learned.changed() => {}
-                Ok(()) = self.automatic.changed() => {}
+                Ok(()) = self.config.changed() => {}
                 Ok(()) = self.relay.changed() => {}
                 () = sleep(RESOLVE_INTERVAL) => {}
             }
@@ -85,10 +85,10 @@ impl Advertiser {
     }
 
     fn publish(&self, others: &[(String, ClientAddrs)], hosts: &BTreeMap<String, Vec<IpAddr>>) {
-        let automatic = *self.automatic.borrow();
+        let config = self.config.borrow();
         let enabled = |mut addrs: ClientAddrs| {
-            addrs.chains.retain(|_| automatic.client_servers);
-            addrs.reflectors.retain(|_| automatic.client_reflectors);
+            addrs.chains.retain(|_| config.client_servers.0.is_none());
+            addrs.reflectors.retain(|_| config.client_reflectors.0.is_none());
             addrs
         };
         let others = others.iter().map(|(name, addrs)| {

@@ -12,7 +12,7 @@ use tokio::{net::TcpListener, time::sleep};
 use super::exit::error_chain;
 use crate::{
     base::{clock, log},
-    config::{Automatic, ChainsOpen, Config},
+    config::{ChainsOpen, Config},
     net::{
         directory::{STUN_PORT, covers},
         listen,
@@ -81,15 +81,11 @@ impl BindFailure {
 }
 
 /// Binds every listener or none, retrying transient failures until [`BIND_TIMEOUT`].
-pub(super) async fn bind(
-    config: &Config,
-    options: &LiveOptions,
-    automatic: Automatic,
-) -> Result<Listeners, Exit> {
+pub(super) async fn bind(config: &Config, options: &LiveOptions) -> Result<Listeners, Exit> {
     let start = clock::now();
     let mut has_warned = false;
     loop {
-        let failure = match bind_now(config, options, automatic) {
+        let failure = match bind_now(config, options) {
             Ok(listeners) => return Ok(listeners),
             Err(failure) => failure,
         };
@@ -111,11 +107,7 @@ pub(super) async fn bind(
     }
 }
 
-fn bind_now(
-    config: &Config,
-    options: &LiveOptions,
-    automatic: Automatic,
-) -> Result<Listeners, BindFailure> {
+fn bind_now(config: &Config, options: &LiveOptions) -> Result<Listeners, BindFailure> {
     let wanted = addresses(config);
     let mut servers = Servers::bind(&wanted, options.clone()).map_err(|error| match &error {
         ServerError::Bind { server, address, source } => BindFailure {
@@ -140,14 +132,13 @@ fn bind_now(
         let effect = "nodes behind a NAT are relayed over TCP, and older ones cannot join";
         bound.inspect_err(|error| log::warn!(%error, "no STUN: {effect}")).ok()
     };
-    let default_stun =
-        default_reflectors(config, automatic).into_iter().filter_map(bind_stun).collect();
+    let default_stun = default_reflectors(config).into_iter().filter_map(bind_stun).collect();
     Ok(Listeners { servers, http, raft, default_stun })
 }
 
 /// Returns the addresses that `udp_addr = "auto"` stands for: one for each IP of the chain server.
-fn default_reflectors(config: &Config, automatic: Automatic) -> Vec<SocketAddr> {
-    if !automatic.udp_addr || !config.udp_addr.0.is_empty() {
+fn default_reflectors(config: &Config) -> Vec<SocketAddr> {
+    if config.udp_addr.0.is_some() {
         return Vec::new();
     }
     let mut reflectors: Vec<SocketAddr> = Vec::new();
@@ -262,18 +253,14 @@ fn addresses(config: &Config) -> Addresses {
         chains: config.chain_addr.0.clone(),
         repair: config.dis_addr,
         emnet: config.emnet_addr,
-        reflectors: config.udp_addr.0.clone(),
+        reflectors: config.udp_addr.0.clone().unwrap_or_default(),
     }
 }
 
 /// Builds the client-facing servers' options from a configuration and its loaded certificate.
-pub(super) fn server_options(
-    config: &Config,
-    automatic: Automatic,
-    tls: Option<ClientTls>,
-) -> ServerOptions {
+pub(super) fn server_options(config: &Config, tls: Option<ClientTls>) -> ServerOptions {
     let mut listeners = addresses(config);
-    listeners.reflectors.extend(default_reflectors(config, automatic));
+    listeners.reflectors.extend(default_reflectors(config));
     let defaults = ServerOptions::default();
     ServerOptions {
         connections_max: config.connections_max.unwrap_or_else(|| listeners.connections_max()),
@@ -282,8 +269,8 @@ pub(super) fn server_options(
         first_message_deadline: config.first_message_deadline,
         idle_deadline: config.idle_deadline,
         write_deadline: config.write_deadline,
-        client_servers: config.client_servers.0.clone(),
-        client_reflectors: config.client_reflectors.0.clone(),
+        client_servers: config.client_servers.0.clone().unwrap_or_default(),
+        client_reflectors: config.client_reflectors.0.clone().unwrap_or_default(),
         chains_listed: config.chains == ChainsOpen::Listed,
         tls: tls.map(Arc::new),
         address_policy: config.address_policy,

@@ -10,7 +10,7 @@ use super::{exit::with_remedy, listeners::server_options, security::export_dates
 use crate::{
     base::log,
     cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
-    config::{Changes, Config, ConfigErrors, Settings, Sources, warning_about},
+    config::{Changes, Config, ConfigErrors, Sources, warning_about},
     net::certificates::{CertificateFileError, Dates},
     ops::http::access::AdminToken,
     platform::secrets::TokenError,
@@ -22,7 +22,7 @@ use crate::{
 
 /// The settings in force, with the contents of the files that they name.
 pub(super) struct InForce {
-    pub(super) settings: Settings,
+    pub(super) config: Config,
     pub(super) options: ServerOptions,
     /// The token from `admin_token_file`.
     pub(super) token: Option<AdminToken>,
@@ -77,10 +77,9 @@ impl Reload {
         // Refusing to start would also lock out the clients without TLS, and cost a voter.
         tls.as_ref().inspect(|tls| log_if_out_of_date(tls));
         log_if_unwise(&config);
-        let settings = sources.settings_with(config);
-        let options = server_options(&settings.config, settings.automatic, tls);
-        let (relay, rooms) = load_relay_and_rooms(&settings)?;
-        let in_force = InForce { settings, options, token, relay, rooms };
+        let options = server_options(&config, tls);
+        let (relay, rooms) = load_relay_and_rooms(&config)?;
+        let in_force = InForce { config, options, token, relay, rooms };
         Ok(Self { sources, logs, in_force, publishers: Vec::new() })
     }
 
@@ -96,7 +95,7 @@ impl Reload {
 
     /// Returns the configuration in force.
     pub(super) fn config(&self) -> &Config {
-        &self.in_force.settings.config
+        &self.in_force.config
     }
 
     /// Returns the path of the configuration file, if there is one.
@@ -160,9 +159,9 @@ impl Reload {
     }
 
     fn read(&mut self) -> Result<Changes, ReloadError> {
-        let (new, old) = (self.sources.settings()?, &mut self.in_force);
-        let token = AdminToken::read(new.config.admin_token_file.as_deref())?;
-        let tls = new.config.client_tls()?;
+        let (new, old) = (self.sources.read()?, &mut self.in_force);
+        let token = AdminToken::read(new.admin_token_file.as_deref())?;
+        let tls = new.client_tls()?;
         let is_same_tls = old.options.tls.as_deref() == tls.as_ref();
         match &tls {
             // The certificate in force must not hold up changes of other keys.
@@ -171,38 +170,35 @@ impl Reload {
             None => {}
         }
         let (relay, rooms) = load_relay_and_rooms(&new)?;
-        let retention = old.settings.abandoned_retention();
-        let mut changes = old.settings.adopt(new);
-        let Settings { config, automatic, .. } = &old.settings;
-        log_if_unwise(config);
+        let mut changes = old.config.adopt(new);
+        log_if_unwise(&old.config);
         // These can change while the key keeps its value.
         for (name, is_same) in [
             ("relay_secret_file", old.relay.secret == relay.secret),
             ("access_keys_file", old.rooms.keys == rooms.keys),
             ("admin_token_file", old.token == token),
-            ("abandoned_retention", retention == old.settings.abandoned_retention()),
             ("client_tls_cert", is_same_tls),
         ] {
             if !is_same && !changes.adopted.contains(&name) {
                 changes.adopted.push(name);
             }
         }
-        self.logs.set_level(&config.log_level);
-        old.options = server_options(config, *automatic, tls);
+        self.logs.set_level(&old.config.log_level);
+        old.options = server_options(&old.config, tls);
         (old.token, old.relay, old.rooms) = (token, relay, rooms);
         self.publishers.retain(|publish| publish(old));
         Ok(changes)
     }
 }
 
-fn load_relay_and_rooms(settings: &Settings) -> Result<(RelayOptions, RoomOptions), ReloadError> {
-    let relay = settings.load_relay().map_err(ReloadError::RelaySecret)?;
-    let rooms = settings.load_rooms()?;
+fn load_relay_and_rooms(config: &Config) -> Result<(RelayOptions, RoomOptions), ReloadError> {
+    let relay = config.load_relay().map_err(ReloadError::RelaySecret)?;
+    let rooms = config.load_rooms()?;
     if let Some(flaw) = rooms.keys.flaw() {
         log::warn!("--access-keys-file, {flaw}");
     }
     // A plain JSON client gets no error message, so only the log can explain its refusal.
-    if settings.requires_token_by_default() {
+    if config.requires_token_by_default() {
         log::info!(
             "--access-keys-file is set, so nodes need a token and plain JSON clients are refused; \
              --access-tokens optional admits both"

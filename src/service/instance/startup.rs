@@ -53,11 +53,9 @@ impl Instance {
     pub(super) async fn start(config: &Config, live: &mut Reload) -> Result<Self, Exit> {
         let metrics = Metrics::new();
         counters::set_build_info(&metrics);
-        let automatic = live.watch(|it| it.settings.automatic);
         let server_options = live.watch(|it| it.options.clone());
         let (relay, rooms) = (live.watch(|it| it.relay.clone()), live.watch(|it| it.rooms.clone()));
-        let at_start = *automatic.borrow();
-        let mut listeners = listeners::bind(config, &server_options, at_start).await?;
+        let mut listeners = listeners::bind(config, &server_options).await?;
         listeners.servers.start_relay(relay.clone(), &metrics).map_err(|error| {
             log::error!(%error, "cannot start the relay");
             Exit::Lacking
@@ -70,13 +68,13 @@ impl Instance {
 
         let outbox = Arc::new(Outbox::new(config.node_id, metrics.clone()));
         let mut background = JoinSet::new();
-        let member_list = live.watch(|it| it.settings.member_list.0);
+        let member_list = live.watch(|it| it.config.member_list.0);
         let members =
             Arc::new(MemberLists::new(Box::new(view.clone()), member_list, metrics.clone()));
         background.spawn(Arc::clone(&members).run());
         listeners.servers.offer_members(Arc::clone(&members));
         listeners.servers.configure_rooms(rooms.clone());
-        listeners.servers.configure_web(live.watch(|it| it.settings.web()));
+        listeners.servers.configure_web(live.watch(|it| it.config.web()));
         let (signals, watch_signals) = oneshot::channel();
         let dispatcher =
             Dispatcher { outbox: Arc::clone(&outbox), members, metrics: metrics.clone() };
@@ -117,7 +115,8 @@ impl Instance {
         let mut raft = raft_server(raft, security.clone(), peer_sources, &metrics);
         let assigned = replacement::subscribe(me, raft.as_mut().filter(|_| started_empty));
         tasks::run_cluster(&mut background, &cluster, raft, service);
-        let advertiser = Advertiser::new(&servers, &cluster, resolver, automatic, relay);
+        let in_force = live.watch(|it| it.config.clone());
+        let advertiser = Advertiser::new(&servers, &cluster, resolver, in_force, relay);
         background.spawn(advertiser.run());
         let watching = ReadinessMonitor::new(&cluster, &watch_phase, watch_progress);
         background.spawn(tasks::shed_clients(watching.serving(), Arc::clone(&outbox)));
@@ -125,7 +124,7 @@ impl Instance {
         let (commands, queue) = mpsc::channel(PROPOSER_QUEUE_MAX);
         if let Some(http) = http {
             let token = admin_token(config, http.address(), live).await?;
-            let names = live.watch(|it| it.settings.metrics_chain_names.0);
+            let names = live.watch(|it| it.config.metrics_chain_names.0);
             let running = Running::new(&cluster, &image, &metrics, &phase, &commands, names);
             let addressee =
                 Addressee::new(live.config_file().into_iter().chain([&*config.data_dir]));
@@ -137,9 +136,9 @@ impl Instance {
         }
         background.spawn(balance::run(cluster.clone(), Arc::clone(&outbox), metrics.clone()));
         let servers = servers.serve(commands, &outbox, &metrics, &watch_phase);
-        let policy = live.watch(|it| it.settings.config.policy());
+        let policy = live.watch(|it| it.config.policy());
         background.spawn(reload::replicate_policy(cluster.clone(), bootstrap.clone(), policy));
-        let retention = live.watch(|it| it.settings.abandoned_retention());
+        let retention = live.watch(|it| it.config.abandoned_retention());
         background.spawn(retention::replicate(cluster.clone(), watch_phase, retention));
         let sessions = ServerSessions { outbox: Arc::clone(&outbox), phase: phase.clone() };
         let main_loop =

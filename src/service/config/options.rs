@@ -1,58 +1,18 @@
-//! The options that the parts of the service derive from the [`Settings`].
+//! The options that the parts of the service derive from the [`Config`].
 
 use std::time::Duration;
 
-use super::{
-    Changes, Settings,
-    raw::{RawConfig, key},
-    rooms::TokenRule,
-};
+use super::{Config, rooms::TokenRule};
 use crate::{
     base::limits::ABANDONED_RETENTION,
     platform::secrets::{TokenError, read_token},
-    registry::Policy,
     relay::{RelayOptions, SharedSecret},
     server::{AccessKeys, KeyFileError, RoomOptions, WebOptions},
 };
 
-/// Which keys are left to the instance. The fields of the released `Config` cannot show that: an
-/// address list is empty both for `auto` and for `off`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Automatic {
-    pub(crate) udp_addr: bool,
-    pub(crate) client_servers: bool,
-    pub(crate) client_reflectors: bool,
-    has_client_retention: bool,
-}
-
-impl Automatic {
-    pub(super) fn of(raw: &RawConfig) -> Self {
-        let is_auto = |name| raw.text(key(name)).is_none_or(|text| text.trim() == "auto");
-        Self {
-            udp_addr: is_auto("udp_addr"),
-            client_servers: is_auto("client_servers"),
-            client_reflectors: is_auto("client_reflectors"),
-            has_client_retention: raw.text(key("client_retention")).is_some(),
-        }
-    }
-
-    pub(super) fn adopt(&mut self, new: Self, changes: &mut Changes) {
-        changes.adopt("udp_addr", &mut self.udp_addr, new.udp_addr);
-        changes.adopt("client_servers", &mut self.client_servers, new.client_servers);
-        changes.adopt("client_reflectors", &mut self.client_reflectors, new.client_reflectors);
-        self.has_client_retention = new.has_client_retention;
-    }
-}
-
-impl Settings {
-    /// An explicit `client_retention` applied to all clients before this key existed, and an
-    /// upgrade must not shorten it. A program may also have set the field directly.
+impl Config {
     pub(crate) fn abandoned_retention(&self) -> Duration {
-        let Self { config, automatic, abandoned_retention, .. } = self;
-        let is_explicit = automatic.has_client_retention
-            || config.policy().client_retention_ms != Policy::default().client_retention_ms;
-        let default = if is_explicit { config.client_retention } else { ABANDONED_RETENTION };
-        abandoned_retention.0.unwrap_or(default)
+        self.abandoned_retention.0.unwrap_or(ABANDONED_RETENTION)
     }
 
     /// Returns the relay's options, with the secret of an external server from its file.
@@ -102,7 +62,7 @@ impl Settings {
 mod tests {
     use super::*;
     use crate::config::{
-        ConfigErrors, Sources,
+        ConfigErrors, Sources, key,
         value::{days, hours},
     };
 
@@ -112,7 +72,7 @@ mod tests {
         for (name, text) in flags.iter().chain(&addresses) {
             sources.give_flag(key(name), text.into());
         }
-        Ok(sources.settings()?.abandoned_retention())
+        Ok(sources.read()?.abandoned_retention())
     }
 
     #[test]
