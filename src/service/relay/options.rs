@@ -8,7 +8,7 @@ use std::{
 
 /// Which relay an instance offers to its clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RelayMode {
+pub enum RelayMode {
     BuiltIn,
     /// A TURN server that shares a secret with this instance, such as coturn.
     External,
@@ -17,7 +17,7 @@ pub(crate) enum RelayMode {
 
 /// An address at which clients reach the relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum PublicAddress {
+pub enum PublicAddress {
     /// UDP and TCP, at their usual ports.
     Host(IpAddr),
     Udp(SocketAddr),

@@ -35,7 +35,7 @@ impl Default for WebOptions {
 
 /// A set of origins (RFC 6454).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum WebOrigin {
+pub enum WebOrigin {
     Any,
     /// Pages that are served from the browser's own machine.
     Loopback,
