@@ -1,5 +1,8 @@
 //! Reads the validity period of an X.509 certificate, which rustls checks but does not report, and
 //! decides when its expiry deserves a warning.
+//!
+//! It skips all other fields. The crate x509-cert decodes them, and so refuses certificates that
+//! rustls accepts, such as one with a UUID as an extension's OID. Those would expire unannounced.
 
 use yasna::{ASN1Result, BERReader, BERReaderSeq, Tag, tags::TAG_UTCTIME};
 
