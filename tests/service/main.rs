@@ -21,6 +21,7 @@ mod oversized;
 mod presence;
 mod recovery;
 mod relay;
+mod saved_files;
 #[cfg(feature = "extra-tests")]
 mod service_bench;
 mod transfer;

@@ -9,7 +9,6 @@ has an access_audience, put it into the environment variable ACCESS_AUDIENCE.
 """
 
 import base64
-import codecs
 import json
 import os
 import re
@@ -32,8 +31,10 @@ AUDIENCE = {"aud": name} if (name := os.environ.get("ACCESS_AUDIENCE")) else {}
 def read_secret() -> str:
     """Returns the first HS256 secret of the key file, which may also hold comments and PEM keys."""
     raw = Path("access.keys").read_bytes()
-    is_utf16 = raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # from PowerShell
-    text = raw.decode("utf-16" if is_utf16 else "utf-8-sig")
+    try:  # PowerShell writes UTF-16, or a byte order mark
+        text = raw.decode(json.detect_encoding(raw))
+    except UnicodeDecodeError as error:
+        sys.exit(f"access.keys: {error}; save the file as UTF-8")
     for line in re.sub(r"(?ms)^\s*-----BEGIN .*?-----END .*?$", "", text).split("\n"):
         if (secret := line.strip()) and not secret.startswith("#"):
             return secret

@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, ErrorKind, Write as _},
+    io::{self, ErrorKind, Seek as _, Write as _},
     path::Path,
 };
 
@@ -10,9 +10,13 @@ use super::{key_file, private_file};
 use crate::{
     client::{
         JoinFailed,
-        options::{NodeIdentity, NodeOptions, random_bytes, trim},
+        options::{NodeIdentity, NodeOptions, random_bytes},
     },
-    platform::{private::restrict_to_owner, sync::sync_all, text::read_file},
+    platform::{
+        private::restrict_to_owner,
+        sync::sync_all,
+        text::{FILE_MIB_MAX, read_text, read_text_from},
+    },
 };
 
 impl NodeOptions {
@@ -48,8 +52,7 @@ fn load_or_store_secret(path: &Path, new: &str, has_keys: bool) -> io::Result<St
 }
 
 fn read_secret(path: &Path) -> io::Result<String> {
-    let text = io::read_to_string(read_file(File::open(path)?)?.as_slice())?;
-    Ok(trim(&text).to_owned())
+    Ok(read_text(path)?.trim().to_owned())
 }
 
 /// Stores the secret in an empty file, with a single write. The file is not replaced, because it
@@ -58,11 +61,14 @@ fn fill(path: &Path, secret: &str) -> io::Result<()> {
     if !path.is_file() {
         return Err(io::Error::other("it is empty, and not a regular file"));
     }
-    let mut file = File::options().read(true).append(true).open(path)?;
+    let mut file = File::options().read(true).write(true).open(path)?;
     restrict_to_owner(&file);
     // Of two processes that start at once, the first wins. Not every file system has locks.
     let _ = file.lock();
-    if trim(&io::read_to_string(&file)?).is_empty() {
+    if read_text_from(&file, FILE_MIB_MAX)?.trim().is_empty() {
+        // A byte order mark may announce another encoding.
+        file.set_len(0)?;
+        file.rewind()?;
         file.write_all(format!("{secret}\n").as_bytes())?;
     }
     sync_all(&file)
@@ -83,8 +89,6 @@ mod tests {
         let first = secret(&options);
         assert_eq!(secret(&options), first);
         assert_ne!(secret(&NodeOptions::default()), first);
-        fs::write(&path, format!("\u{feff} {}\r\n", fs::read_to_string(&path).unwrap())).unwrap();
-        assert_eq!(secret(&options), first);
         fs::remove_file(&path).unwrap();
         assert_ne!(secret(&options), first);
         let options =
@@ -99,7 +103,7 @@ mod tests {
 
     #[test]
     fn an_empty_file_gets_a_secret_only_if_it_was_never_in_use() {
-        for empty in ["", "\n"] {
+        for empty in [&b""[..], b"\n", b"\xff\xfe\r\0\n\0"] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("secret");
             fs::write(&path, empty).unwrap();
@@ -109,7 +113,7 @@ mod tests {
                 panic!("an emptied file is accepted");
             };
             assert!(source.to_string().contains("restore it, or delete it"), "{source}");
-            assert_eq!(fs::read_to_string(&path).unwrap(), empty);
+            assert_eq!(fs::read(&path).unwrap(), empty);
         }
     }
 

@@ -4,8 +4,7 @@
 //! It has one line: [`FORMAT`], the seed in base64url, and the member key, which shows damage.
 
 use std::{
-    fs::File,
-    io::{self, ErrorKind, Read as _},
+    io::{self, ErrorKind},
     path::{Path, PathBuf},
 };
 
@@ -14,16 +13,11 @@ use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use super::private_file;
 use crate::{
     base::log,
-    client::{
-        core::keys::{KeySeed, NodeKeys},
-        options::trim,
-    },
+    client::core::keys::{KeySeed, NodeKeys},
+    platform::text::read_text,
 };
 
 const FORMAT: &str = "emnetchain-private-keys-1";
-
-/// Far more than the line has.
-const FILE_BYTES_MAX: u64 = 1024;
 
 pub(super) fn path_beside(secret_file: &Path) -> PathBuf {
     let mut name = secret_file.as_os_str().to_owned();
@@ -59,10 +53,8 @@ pub(super) fn load_or_store(path: &Path, new: KeySeed) -> io::Result<KeySeed> {
 }
 
 fn load(path: &Path) -> io::Result<KeySeed> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     let damaged = "the file is damaged; restore it, or delete it to get a new key";
-    let seed = decode(trim(&String::from_utf8_lossy(&bytes)));
+    let seed = decode(read_text(path)?.trim());
     seed.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, damaged))
 }
 

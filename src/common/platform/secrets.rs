@@ -150,17 +150,6 @@ mod tests {
     }
 
     #[test]
-    fn a_byte_order_mark_is_not_part_of_the_token() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        let text = "\u{feff}s3cret!!\r\n";
-        let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect();
-        for bytes in [Vec::from(text), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-            fs::write(&file, bytes).unwrap();
-            assert_eq!(read_token(file.path()).unwrap(), "s3cret!!");
-        }
-    }
-
-    #[test]
     fn a_secret_may_be_group_readable_only_if_root_owns_it() {
         for (mode, owner, is_private) in [
             (0o600, 1000, true),

@@ -4,8 +4,7 @@
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs,
-    io::{self, Read},
+    fs, io,
     net::{IpAddr, SocketAddr},
     path::Path,
     sync::OnceLock,
@@ -19,9 +18,12 @@ use super::{
     near,
     spelling::canonical,
 };
-use crate::platform::{
-    secrets::read_token,
-    text::{read_at_most, read_text},
+use crate::{
+    platform::{
+        secrets::read_token,
+        text::{read_pem, read_text_from},
+    },
+    server::AccessKeys,
 };
 
 /// The largest configuration file, in MiB: a hundred times the size of the generated file.
@@ -153,14 +155,12 @@ impl RawConfig {
             }
             let (path, place) = (Path::new(text), self.origin(key.name));
             let why = match content {
-                PathContent::AccessKeys => match crate::server::AccessKeys::read(path) {
-                    Ok(keys) => keys.flaw().map(|flaw| format!("{text}, {flaw}").into()),
-                    Err(error) => Some(error.to_string().into()),
-                },
+                PathContent::AccessKeys => AccessKeys::read(path).err().map(Into::into),
                 PathContent::Directory => (path.exists() && !path.is_dir())
                     .then(|| format!("{text} is not a directory").into()),
                 PathContent::Pem => {
-                    let (source, path) = (read_text(path).err(), path.to_owned());
+                    let source = fs::File::open(path).and_then(read_pem).err();
+                    let path = path.to_owned();
                     let error = source.map(|source| ConfigError::NoFile { place, path, source });
                     self.errors.extend(error);
                     continue;
@@ -242,15 +242,13 @@ fn lookalike(line: &str) -> Option<String> {
 fn read_config(path: &Path) -> io::Result<String> {
     /// A second read of the input would find it empty, and so reset every key to its default.
     static STDIN: OnceLock<String> = OnceLock::new();
-    let read =
-        |from: &mut dyn Read| io::read_to_string(read_at_most(from, FILE_MIB_MAX)?.as_slice());
     if path != Path::new("-") {
-        return read(&mut fs::File::open(path)?);
+        return read_text_from(fs::File::open(path)?, FILE_MIB_MAX);
     }
     if let Some(text) = STDIN.get() {
         return Ok(text.clone());
     }
-    let text = read(&mut io::stdin().lock())?;
+    let text = read_text_from(io::stdin().lock(), FILE_MIB_MAX)?;
     Ok(STDIN.get_or_init(|| text).clone())
 }
 

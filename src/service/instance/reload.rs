@@ -194,9 +194,6 @@ impl Reload {
 fn load_relay_and_rooms(config: &Config) -> Result<(RelayOptions, RoomOptions), ReloadError> {
     let relay = config.load_relay().map_err(ReloadError::RelaySecret)?;
     let rooms = config.load_rooms()?;
-    if let Some(flaw) = rooms.keys.flaw() {
-        log::warn!("--access-keys-file, {flaw}");
-    }
     // A plain JSON client gets no error message, so only the log can explain its refusal.
     if config.requires_token_by_default() {
         log::info!(

@@ -103,7 +103,7 @@ fn grants_change_when_a_member_reconnects_with_a_valid_token() {
 }
 
 #[test]
-fn config_check_and_the_log_report_a_secret_that_is_not_utf8() {
+fn config_check_and_a_reload_refuse_a_secret_that_is_not_utf8() {
     const CAUSE: &str = "not UTF-8 text";
     let (service, dir) = start(&[]);
     let file = keys_file(dir.path());
@@ -114,12 +114,13 @@ fn config_check_and_the_log_report_a_secret_that_is_not_utf8() {
     let with_latin1_comment = [b"# f\xfcr Ada\n", "ä".repeat(32).as_bytes()].concat();
     assert_eq!(check(&with_latin1_comment), (Some(0), String::new()));
     let raw = Vec::from_iter(0x80..0xa0);
-    for bytes in [&b"\x80\x81\n\x82"[..], b"a secret in Latin-1, long enough: \xe4", &raw] {
+    let utf16 = b"x\0".repeat(32);
+    for bytes in [&b"\x80\x81\n\x82"[..], b"a secret in Latin-1, long enough: \xe4", &raw, &utf16] {
         let (code, said) = check(bytes);
         assert!(code == Some(2) && said.contains(CAUSE), "{bytes:?}: {code:?} {said}");
     }
     assert!(!service.log().contains(CAUSE));
     service.signal("HUP");
     service.expect_log(CAUSE);
-    service.kill_and_restart().expect_log(CAUSE);
+    join(&service, 1, "blue", "ada").unwrap();
 }

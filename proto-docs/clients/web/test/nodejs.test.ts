@@ -236,6 +236,8 @@ describe("permissions", () => {
       const [first, second] = [await run(newRoom(), { flags }, code), await run(newRoom(), { flags }, code)];
       assert.equal(first.stdout, second.stdout);
       assert.equal(statSync(file).mode & 0o777, 0o600);
+      writeFileSync(file, `\ufeff${readFileSync(file, "utf8")}`, "utf16le"); // as PowerShell saves it
+      assert.equal((await run(newRoom(), { flags }, code)).stdout, first.stdout);
     });
   }
 

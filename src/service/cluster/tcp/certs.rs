@@ -6,7 +6,7 @@
 //! The CA key is needed only to issue more certificates, and should not stay on an instance.
 
 use std::{
-    fs::OpenOptions,
+    fs::{File, OpenOptions},
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
@@ -30,7 +30,7 @@ use crate::{
     platform::tls_provider::tls_provider,
     platform::{
         self,
-        text::{read_pem_certificates, read_text},
+        text::{read_pem, read_pem_certificates},
     },
     storage::ClusterId,
 };
@@ -146,7 +146,8 @@ fn is_signed_by(certificate: &CertificateDer<'_>, ca: &Path) -> Result<bool, Cer
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    read_text(path).map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
+    let text = File::open(path).and_then(read_pem);
+    text.map_err(|source| CertsError::Io { path: path.to_path_buf(), source })
 }
 
 /// Generates a P-256 key. The default of rcgen is P-384, which makes each handshake much slower.

@@ -13,7 +13,7 @@ use tokio_rustls::rustls::{
 use super::CertificateFileError;
 use crate::platform::{
     secrets::expect_private,
-    text::{decode_text, read_file, read_pem_certificates},
+    text::{read_pem, read_pem_certificates},
 };
 
 /// What marks an encrypted key in PKCS #8, and in OpenSSL's traditional format.
@@ -63,8 +63,8 @@ pub fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificateFileEr
     let failed = |error: io::Error| CertificateFileError::unusable(path, error);
     let file = fs::File::open(path).map_err(failed)?;
     expect_private(path, &file.metadata().map_err(failed)?)?;
-    let bytes = read_file(file).map_err(failed)?;
-    parse_key(&decode_text(&bytes)).map_err(|error| CertificateFileError::unusable(path, error))
+    let text = read_pem(file).map_err(failed)?;
+    parse_key(&text).map_err(|error| CertificateFileError::unusable(path, error))
 }
 
 /// Parses a private key, and checks that TLS can sign with it.
@@ -99,12 +99,11 @@ mod tests {
     }
 
     #[test]
-    fn byte_order_marks_hide_no_key_and_no_certificate_of_a_chain() {
+    fn marks_and_latin_1_text_hide_no_certificate_of_a_chain() {
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-        let chain = file(&format!("\u{feff}{}", made.cert.pem()).repeat(2));
+        let (chain, pem) = (file(""), format!("\u{feff}{}", made.cert.pem()).repeat(2));
+        fs::write(&chain, [b"friendlyName: M\xfcller\n", pem.as_bytes()].concat()).unwrap();
         assert_eq!(read_certificates(chain.path()).unwrap(), vec![made.cert.der().clone(); 2]);
-        let key = file(&format!("\u{feff}{}", made.signing_key.serialize_pem()));
-        assert_eq!(read_key(key.path()).unwrap().secret_der(), made.signing_key.serialize_der());
     }
 
     #[test]

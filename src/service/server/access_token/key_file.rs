@@ -36,10 +36,6 @@ const PUBLIC_PREFIXES: [&str; 7] = ["{", "[", "\"", "-----", "ssh-", "ecdsa-sha2
 /// The most lines over which an encoded key or certificate may be wrapped.
 const WRAPPED_LINES_MAX: usize = 64;
 
-pub(super) const NOT_TEXT: &str = "the secret is not UTF-8 text, so it is read as another and \
-    weaker secret, and tokens that are signed with its raw bytes are refused; make a new secret \
-    with `head -c 32 /dev/urandom | base64`";
-
 /// Why a file of keys cannot be used. The error never quotes the file, which may hold secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
@@ -100,17 +96,9 @@ pub(super) fn parse(text: &str) -> Result<Vec<AccessKey>, (usize, &'static str)>
         } else {
             Ok(AccessKey { algorithm: JwsAlgorithm::Hmac, bytes: line.into(), pkcs8: None })
         };
-        // Raw bytes can break any of these rules by chance, for example with a line feed.
-        let is_binary = line.contains(char::REPLACEMENT_CHARACTER);
-        keys.push(key.map_err(|why| (number, if is_binary { NOT_TEXT } else { why }))?);
+        keys.push(key.map_err(|why| (number, why))?);
     }
     Ok(keys)
-}
-
-/// Returns whether decoding the file has replaced bytes of this secret.
-pub(super) fn is_garbled(key: &AccessKey) -> bool {
-    key.algorithm == JwsAlgorithm::Hmac
-        && String::from_utf8_lossy(&key.bytes).contains(char::REPLACEMENT_CHARACTER)
 }
 
 fn is_url(line: &str) -> bool {

@@ -29,14 +29,6 @@ impl AccessKeys {
         Ok(Self(key_file::read(path)?.into()))
     }
 
-    /// Describes the first secret that was not text in its file. An instance still starts with such
-    /// a file, because `EMNetChain token` reads it in the same way and its tokens have always
-    /// worked.
-    pub(crate) fn flaw(&self) -> Option<String> {
-        let index = self.0.iter().position(key_file::is_garbled)?;
-        Some(format!("key {}: {}", index + 1, key_file::NOT_TEXT))
-    }
-
     /// Returns the claims of a token that is valid now.
     pub(super) fn verify(
         &self,

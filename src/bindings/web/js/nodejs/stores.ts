@@ -32,7 +32,8 @@ async function readText(path: string): Promise<string> {
   const limit = FILE_MIB_MAX * 1024 * 1024;
   const bytes = await buffer(createReadStream(path, { end: limit })); // `end` is inclusive
   if (bytes.length > limit) throw new Error(`it is larger than ${String(FILE_MIB_MAX)} MiB`);
-  return bytes.toString("utf8");
+  // PowerShell's `>` writes UTF-16, and no decoder of Node.js picks the encoding by its byte order mark.
+  return new TextDecoder(bytes[0] === 0xff ? "utf-16le" : "utf-8", { fatal: true }).decode(bytes);
 }
 
 /** Fails if the file exists. The permission model disables fsync, so O_SYNC takes its place there. */

@@ -20,7 +20,11 @@ use axum::http::{HeaderMap, HeaderName};
 use crate::{
     base::runtime,
     net::directory::covers,
-    platform::{files::open_regular, private::for_owner_only, text::read_file},
+    platform::{
+        files::open_regular,
+        private::for_owner_only,
+        text::{FILE_MIB_MAX, read_text_from},
+    },
 };
 
 /// The response header with the absolute path of the token's file.
@@ -72,8 +76,8 @@ impl LocalToken {
     /// # Errors
     /// If the file is unreadable, or no instance has written it.
     pub fn read(path: &Path) -> io::Result<Self> {
-        let bytes = read_file(open_regular(path, File::options().read(true))?)?;
-        let text = String::from_utf8_lossy(&bytes).trim().to_owned();
+        let file = open_regular(path, File::options().read(true))?;
+        let text = read_text_from(file, FILE_MIB_MAX)?.trim().to_owned();
         let address = text.split_once('@').and_then(|(_, address)| address.parse().ok());
         let address = address.ok_or_else(|| io::Error::other("no instance has written it"))?;
         Ok(Self { text, address })
