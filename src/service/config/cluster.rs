@@ -243,16 +243,7 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{ConfigErrors, Sources};
-
-    fn read(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {
-        let mut sources = Sources::default();
-        let addrs = [("chain_addr", "127.0.0.1:1"), ("dis_addr", "127.0.0.1:2")];
-        for (name, text) in addrs.iter().chain(flags) {
-            sources.give_flag(Config::key(name).unwrap(), (*text).into());
-        }
-        sources.read()
-    }
+    use crate::config::tests::from_flags as read;
 
     #[test]
     fn members_are_read_and_written() {

@@ -420,21 +420,21 @@ fn missing_counterpart(path: &Path, missing: &str) -> CertificateFileError {
 mod tests {
     use super::*;
 
-    /// Returns a configuration from these flags alone.
-    fn from_flags(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {
-        let mut sources = Sources::default();
-        for (name, text) in flags {
-            sources.give_flag(Config::key(name).unwrap(), text.into());
-        }
-        sources.read()
+    /// Returns a configuration from these flags, and the two required addresses.
+    pub(super) fn from_flags(flags: &[(&str, &str)]) -> Result<Config, ConfigErrors> {
+        let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
+        sources_of(&[&addresses, flags].concat()).read()
     }
 
-    const ADDRS: [(&str, &str); 2] =
-        [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
+    fn sources_of(flags: &[(&str, &str)]) -> Sources {
+        let mut sources = Sources::default();
+        flags.iter().for_each(|(name, text)| sources.give_flag(key(name), text.into()));
+        sources
+    }
 
     #[test]
     fn two_addresses_are_enough_and_the_policy_is_the_default_one() {
-        let config = from_flags(&ADDRS).unwrap();
+        let config = from_flags(&[]).unwrap();
         assert_eq!(config.policy(), Policy::default());
         assert_eq!(config.node_id, InstanceId(1));
         assert_eq!(config.http_addr, HttpAddr::Auto);
@@ -442,8 +442,7 @@ mod tests {
 
     #[test]
     fn one_source_has_no_more_than_an_eighth_of_a_small_table() {
-        let mut flags = vec![("clients_max", "100"), ("repairs_max", "4")];
-        flags.extend(ADDRS);
+        let flags = [("clients_max", "100"), ("repairs_max", "4")];
         let policy = from_flags(&flags).unwrap().policy();
         assert_eq!((policy.clients_per_source_max, policy.repairs_per_source_max), (12, 1));
         assert_eq!(policy.peers_per_source_max, Policy::default().peers_per_source_max);
@@ -451,12 +450,13 @@ mod tests {
 
     #[test]
     fn all_errors_are_reported_at_once() {
-        let ConfigErrors(errors) = from_flags(&[
+        let ConfigErrors(errors) = sources_of(&[
             ("chain_addr", "localhost:8081"),
             ("silent_connections_max", "0"),
             ("peers_max", "900001"),
             ("gather", "5 weeks"),
         ])
+        .read()
         .unwrap_err();
         let message: Vec<String> = errors.iter().map(ToString::to_string).collect();
         assert_eq!(message.len(), 5, "{message:#?}");
@@ -469,7 +469,7 @@ mod tests {
 
     #[test]
     fn a_reload_applies_only_live_keys() {
-        let with = |more: &[(&str, &str)]| from_flags(&[&ADDRS, more].concat()).unwrap();
+        let with = |more: &[(&str, &str)]| from_flags(more).unwrap();
         let mut config = with(&[]);
         let new = with(&[("gather", "9s"), ("connections_max", "77"), ("node_id", "3")]);
         let changes = config.adopt(new.clone());
@@ -482,8 +482,7 @@ mod tests {
 
     #[test]
     fn two_listeners_cannot_share_an_address() {
-        let mut flags = vec![("emnet_addr", "127.0.0.1:8081")];
-        flags.extend(ADDRS);
+        let flags = [("emnet_addr", "127.0.0.1:8081")];
         let error = from_flags(&flags).unwrap_err().to_string();
         assert!(error.contains("--emnet-addr") && error.contains("--chain-addr"), "{error}");
         // Port 0 is another one each time, and datagrams do not meet connections.
@@ -501,8 +500,7 @@ mod tests {
         for key in Config::KEYS {
             assert!(key.help.trim().ends_with('.'), "{}", key.name);
             if let Preset::Default(text) = key.preset {
-                let mut flags = vec![(key.name, text)];
-                flags.extend(ADDRS);
+                let flags = [(key.name, text)];
                 from_flags(&flags).unwrap_or_else(|error| panic!("{}: {error}", key.name));
             }
         }

@@ -62,17 +62,13 @@ impl Config {
 mod tests {
     use super::*;
     use crate::config::{
-        ConfigErrors, Sources, key,
+        ConfigErrors,
+        tests::from_flags,
         value::{days, hours},
     };
 
     fn retention(flags: &[(&str, &str)]) -> Result<Duration, ConfigErrors> {
-        let mut sources = Sources::default();
-        let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
-        for (name, text) in flags.iter().chain(&addresses) {
-            sources.give_flag(key(name), text.into());
-        }
-        Ok(sources.read()?.abandoned_retention())
+        Ok(from_flags(flags)?.abandoned_retention())
     }
 
     #[test]

@@ -125,19 +125,7 @@ impl FormatSetting for BitRate {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        config::{Config, Sources, key},
-        relay::RelayOptions,
-    };
-
-    fn read(flags: &[(&str, &str)]) -> Result<Config, String> {
-        let mut sources = Sources::default();
-        let addresses = [("chain_addr", "127.0.0.1:8081"), ("dis_addr", "127.0.0.1:8080")];
-        for (name, text) in flags.iter().chain(&addresses) {
-            sources.give_flag(key(name), text.into());
-        }
-        sources.read().map_err(|errors| errors.to_string())
-    }
+    use crate::{config::tests::from_flags as read, relay::RelayOptions};
 
     #[test]
     fn the_presets_are_the_default_options() {
@@ -166,7 +154,7 @@ mod tests {
             ("relay_addresses", "0.0.0.0", "not a relay address"),
             ("relay_addresses", "::1,::2,::3,::4,tcp://[::5]:1", "at most 4"),
         ] {
-            let error = read(&[(name, text)]).unwrap_err();
+            let error = read(&[(name, text)]).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
     }
