@@ -13,7 +13,7 @@ pub enum Preset {
 
 /// The protocol of a listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
+pub(super) enum ListenerProtocol {
     Tcp,
     Udp,
 }
@@ -58,7 +58,7 @@ pub struct KeyExtras {
     /// Its line in `serve -h`, which lists only the keys that have one.
     pub summary: Option<&'static str>,
     /// Its addresses are bound, so they must not overlap with others of this protocol.
-    pub(super) listens: Option<Protocol>,
+    pub(super) listens: Option<ListenerProtocol>,
     /// The port of an address that is written without one.
     pub(super) port: Option<u16>,
     pub(super) holds: Option<PathContent>,

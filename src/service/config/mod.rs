@@ -53,8 +53,8 @@ use crate::{
     wire::AddressPolicy,
 };
 use key::{
+    ListenerProtocol::{Tcp, Udp},
     PathContent::{AccessKeys, Directory, Pem, Token},
-    Protocol::{Tcp, Udp},
     settings,
 };
 use raw::RawConfig;

@@ -14,7 +14,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::{
     Config, ConfigError, Key, Origin, Preset, Setting, ValueError, key,
-    key::{PathContent, Protocol},
+    key::{ListenerProtocol, PathContent},
     near,
     spelling::canonical,
 };
@@ -117,7 +117,7 @@ impl RawConfig {
 
     /// Records an error for each listener whose address is already taken by another.
     pub(super) fn check_addresses(&mut self) {
-        for protocol in [Protocol::Tcp, Protocol::Udp] {
+        for protocol in [ListenerProtocol::Tcp, ListenerProtocol::Udp] {
             let keys = Config::KEYS.iter().filter(|key| key.extras.listens == Some(protocol));
             let listeners = Vec::from_iter(keys.flat_map(|key| self.addresses(key.name)));
             let mut seen: Vec<(SocketAddr, Origin)> = Vec::new();
