@@ -8,7 +8,9 @@ use emnetchain_common::{
     platform::console::{complain, try_say},
 };
 use emnetchain_service::{
-    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER, tcp::certs::make_certs},
+    cluster::{
+        liveness::lease::LOST_AFTER, membership::change::START_EMPTY, tcp::certs::make_certs,
+    },
     config::{InitialCluster, Sources},
     ops::api::{AnyMember, NewMember, Nothing, OneMember, Status, StatusReport},
     storage::ClusterId,

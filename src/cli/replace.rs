@@ -11,7 +11,7 @@ use emnetchain_common::{
     platform::console::try_say,
 };
 use emnetchain_service::{
-    cluster::{membership::change::START_EMPTY, state::lease::LOST_AFTER},
+    cluster::{liveness::lease::LOST_AFTER, membership::change::START_EMPTY},
     config::{InitialCluster, Sources},
     ops::api::{Member, NewMember, OneMember, Status},
 };

@@ -5,27 +5,27 @@ use std::{fs, path::Path};
 
 /// The source files that contain reasons for not being ready.
 const SOURCES: [&str; 14] = [
-    "src/service/cluster/state/transfers.rs",
-    "src/service/cluster/node/catch_up.rs",
-    "src/service/cluster/state/divergence.rs",
-    "src/service/cluster/node/consistency.rs",
-    "src/service/cluster/node/bootstrap.rs",
-    "src/service/cluster/node/error.rs",
-    "src/service/cluster/handshake/peers.rs",
-    "src/service/cluster/node/diagnosis.rs",
-    "src/service/cluster/state/fenced.rs",
-    "src/service/cluster/node/bootstrap_status.rs",
-    "src/service/cluster/node/incarnation.rs",
-    "src/service/cluster/node/rejoin.rs",
-    "src/service/cluster/node/watchdog.rs",
+    "src/service/cluster/replication/transfers.rs",
+    "src/service/cluster/status/catch_up.rs",
+    "src/service/cluster/consistency/divergence.rs",
+    "src/service/cluster/consistency/checker.rs",
+    "src/service/cluster/membership/bootstrap.rs",
+    "src/service/cluster/error.rs",
+    "src/service/cluster/identity/peers.rs",
+    "src/service/cluster/status/diagnosis.rs",
+    "src/service/cluster/identity/fenced.rs",
+    "src/service/cluster/membership/bootstrap_status.rs",
+    "src/service/cluster/lifecycle/incarnation.rs",
+    "src/service/cluster/status/rejoin.rs",
+    "src/service/cluster/lifecycle/watchdog.rs",
     "src/service/ops/readiness/mod.rs",
 ];
 
 /// The files in which every message is such a reason. The other `SOURCES` have other messages too.
 const WHOLE: [&str; 3] = [
-    "src/service/cluster/node/diagnosis.rs",
-    "src/service/cluster/state/fenced.rs",
-    "src/service/cluster/node/bootstrap_status.rs",
+    "src/service/cluster/status/diagnosis.rs",
+    "src/service/cluster/identity/fenced.rs",
+    "src/service/cluster/membership/bootstrap_status.rs",
 ];
 
 /// The minimum length of a whole message. Shorter string literals are fragments.

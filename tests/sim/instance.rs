@@ -19,9 +19,10 @@ use emnetchain_common::base::{
 use emnetchain_service::{
     cluster::{
         Bootstrap, Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
+        identity::gate::RaftGate,
+        liveness::timeouts::Timeouts,
         rpc::transport::NodeName,
         service::{ServeError, Service},
-        state::{gate::RaftGate, timeouts::Timeouts},
     },
     registry::{Command, Policy, Rules, queue::Queued},
     server::{Outbox, Phase, Protocol, ServerOptions, SessionFactory},

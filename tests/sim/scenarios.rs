@@ -9,8 +9,8 @@ use std::{
 use emnetchain_common::base::{ids::InstanceId, limits::DISK_WAIT_MAX};
 use emnetchain_service::{
     cluster::{
+        liveness::lease::LOST_AFTER,
         membership::change::{Change, ChangeError},
-        state::lease::LOST_AFTER,
     },
     storage::raft_types::Member,
 };

@@ -75,9 +75,7 @@ pub(super) async fn check(
         survey = relay::check(&instance, &mut connection).await;
     } else {
         let advice = findings[0].advice.clone().unwrap_or_default();
-        survey
-            .findings
-            .push(relay.skip("not checked: only a member of a room may use it", advice));
+        survey.findings.push(relay.skip("not checked: only a member of a room may use it", advice));
     }
     // Also after a timeout, because the join may still be stored.
     let left = connection.ask(&ClientMessage::Leave, "BYE", STEP_TIMEOUT).await;
@@ -143,9 +141,7 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
         (Some(Code::BadMessage), _) => {
             "check that the URL has the port of --chain-addr, and the token"
         }
-        (Some(Code::ChainFull), _) => {
-            "raise the room's limit with `EMNetChain room change --max`"
-        }
+        (Some(Code::ChainFull), _) => "raise the room's limit with `EMNetChain room change --max`",
         (Some(Code::TooMany), _) => {
             "the service, or this address's share of it, is full: raise its limits, or try later"
         }

@@ -7,7 +7,7 @@ use super::{Config, ConfigError, Origin, Setting, ValueError, raw::RawConfig};
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        node::bootstrap::Bootstrap,
+        membership::bootstrap::Bootstrap,
         rpc::transport::NodeName,
         tcp::{TlsFiles, Unprotected, check_files},
     },

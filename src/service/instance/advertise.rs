@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
-    cluster::{Cluster, handshake::handshaker::Handshaker, rpc::transport::Transport},
+    cluster::{Cluster, identity::handshaker::Handshaker, rpc::transport::Transport},
     config::Config,
     net::directory::{ClientAddrs, Directory, port_for},
     relay::{PublicAddress, RelayMode, RelayOptions},

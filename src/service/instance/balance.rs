@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use crate::{
     base::ids::{Incarnation, InstanceId},
-    cluster::{Cluster, state::lease::LOST_AFTER},
+    cluster::{Cluster, liveness::lease::LOST_AFTER},
     server::Outbox,
     telemetry::metrics::Metrics,
 };

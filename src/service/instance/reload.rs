@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use super::{exit::with_remedy, listeners::server_options, security::export_dates};
 use crate::{
     base::log,
-    cluster::{Cluster, node::bootstrap::Bootstrap, tcp::Security},
+    cluster::{Cluster, membership::bootstrap::Bootstrap, tcp::Security},
     config::{Changes, Config, ConfigErrors, Sources, warning_about},
     net::certificates::{CertificateFileError, Dates},
     ops::http::access::AdminToken,

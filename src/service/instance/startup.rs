@@ -24,9 +24,10 @@ use crate::{
     base::{ids::InstanceId, limits::PROPOSER_QUEUE_MAX, log},
     cluster::{
         Cluster, ClusterOptions, LogBounds, MainLoop, RulesOptions, Started,
-        node::bootstrap::Bootstrap,
+        identity::gate::RaftGate,
+        liveness::timeouts::Timeouts,
+        membership::bootstrap::Bootstrap,
         rpc::transport::{Alone, Transport},
-        state::{gate::RaftGate, timeouts::Timeouts},
         tcp::{NodeName, RpcServer, Security, SourceAddresses, TcpTransport},
     },
     config::Config,

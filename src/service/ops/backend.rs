@@ -80,5 +80,5 @@ pub enum NoBackup {
     },
     /// The cluster could not produce a snapshot.
     #[error(transparent)]
-    Cluster(#[from] cluster::node::backup::BackupError),
+    Cluster(#[from] cluster::backup::BackupError),
 }

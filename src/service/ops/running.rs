@@ -16,8 +16,8 @@ use crate::{
     base::{clock, mutex},
     cluster::{
         Cluster,
+        backup::BackupError,
         membership::change::{Change, ChangeError},
-        node::backup::BackupError,
     },
     registry::{Command, OperationVerdict, Registry, RegistryAndLog, queue::Queued},
     server::Phase,

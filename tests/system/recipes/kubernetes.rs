@@ -54,7 +54,7 @@ fn a_lost_volume_is_replaced_and_routine_procedures_work() {
     operator.set.reconcile();
     operator.set.pods.get_mut(&2).unwrap().process.expect_exit(78);
     // Wait for the leader's failure detector, as a human operator would be slower than it.
-    std::thread::sleep(emnetchain_service::cluster::state::lease::LOST_AFTER);
+    std::thread::sleep(emnetchain_service::cluster::liveness::lease::LOST_AFTER);
     operator.follow("Replace a lost volume");
     expect_ids(&mut operator, &[1, 1_000_002, 3]);
     operator.run("kubectl exec emnetchain-2 -- EMNetChain config check");

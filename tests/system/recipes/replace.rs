@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, thread};
 
-use emnetchain_service::cluster::state::lease::LOST_AFTER;
+use emnetchain_service::cluster::liveness::lease::LOST_AFTER;
 use serde_json::Value;
 
 use super::files::items;

@@ -2,7 +2,7 @@
 
 use std::{path::Path, thread};
 
-use emnetchain_service::cluster::state::lease::LOST_AFTER;
+use emnetchain_service::cluster::liveness::lease::LOST_AFTER;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -9,7 +9,7 @@
 //! refuses the log (exit code 78).
 //!
 //! The step up to the oldest version that is served needs only a quorum, and a starting instance
-//! proposes it; see `node::reconcile`.
+//! proposes it; see `membership::reconcile`.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ use super::change::ChangeError;
 use crate::{
     base::{clock, ids::InstanceId, log},
     cluster::{
-        handshake::handshaker::Handshaker,
+        identity::handshaker::Handshaker,
         replication::{
             network::MemberNetwork,
             proposer::{EntryWriter, WriteError},

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 
 use super::{
     proposer::{EntryWriter, WriteError},
+    transfers::Transfers,
     writer::LocalWriter,
 };
 use crate::{
@@ -15,7 +16,7 @@ use crate::{
         ids::Timestamp,
         limits::{LOG_ENTRIES_KEPT, SNAPSHOT_AFTER_ENTRIES, SNAPSHOT_AFTER_LOG_BYTES},
     },
-    cluster::state::{ticker::Ticker, transfers::Transfers},
+    cluster::liveness::ticker::Ticker,
     registry::Command,
     storage::{
         RegistryView, StateMachine,

@@ -31,6 +31,7 @@ use super::{
     pipeline::{AppendResults, Pipeline},
     proposer::{WriteError, WrittenEntry},
     snapshots::SnapshotSender,
+    transfers::Transfers,
 };
 use crate::{
     base::{
@@ -39,17 +40,16 @@ use crate::{
         mutex,
     },
     cluster::{
-        handshake::peers::Peers,
+        identity::{
+            peers::Peers,
+            progress::{Acknowledged, Progress},
+        },
+        liveness::timeouts::Timeouts,
         rpc::{
             CallError, Link, Question, Response, RpcRequest,
             link::rpc_error,
             receipt::RECEIPT_INTERVAL,
             transport::{Lane, Stream as RpcStream, Transport},
-        },
-        state::{
-            progress::{Acknowledged, Progress},
-            timeouts::Timeouts,
-            transfers::Transfers,
         },
     },
     registry::{BatchId, Command},

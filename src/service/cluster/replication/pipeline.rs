@@ -17,13 +17,14 @@ use openraft::{
 };
 use tokio::task::yield_now;
 
+use super::transfers::Transfers;
 use crate::{
     base::limits::{PROPOSALS_IN_FLIGHT_MAX, TRANSFER_STEP_BYTES},
     cluster::{
+        identity::progress::Progress,
         rpc::{
             AppendEntriesResponse, CallError, Link, Response, RpcRequest, frame, link::rpc_error,
         },
-        state::{progress::Progress, transfers::Transfers},
     },
     storage::{
         raft_codec::RaftCodec as _,
@@ -207,10 +208,9 @@ mod tests {
     use super::*;
     use crate::{
         cluster::{
-            handshake::peers::Peers,
+            identity::{peers::Peers, progress::Acknowledged},
             replication::network::MemberNetwork,
             rpc::{RpcFrameReader, frame, tests::Prepared},
-            state::progress::Acknowledged,
         },
         storage::raft_types::{Entry, Member},
     };

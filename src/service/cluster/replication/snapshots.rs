@@ -6,14 +6,12 @@ use std::time::Duration;
 use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
+use super::transfers::{SnapshotProgress, Transfers};
 use crate::{
     base::{backoff::Backoff, ids::InstanceId, log},
-    cluster::{
-        rpc::{
-            CallError, snapshot,
-            transport::{Lane, Transport},
-        },
-        state::transfers::{SnapshotProgress, Transfers},
+    cluster::rpc::{
+        CallError, snapshot,
+        transport::{Lane, Transport},
     },
     storage::{
         SnapshotFile,

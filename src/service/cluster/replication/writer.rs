@@ -14,17 +14,15 @@ use openraft::{
 use tokio::time::timeout;
 
 use super::{
+    leader_state::LeaderState,
+    log_clock::LogClock,
     network::MemberNetwork,
     proposer::{EntryWriter, WriteError, WrittenEntry},
+    stalls::ReplicationStalls,
 };
 use crate::{
     base::ids::{InstanceId, Timestamp},
-    cluster::state::{
-        leader_state::LeaderState,
-        lease::{CUT_OFF_AFTER, LeaderLease},
-        log_clock::LogClock,
-        stalls::ReplicationStalls,
-    },
+    cluster::liveness::lease::{CUT_OFF_AFTER, LeaderLease},
     registry::{BatchId, Command, Proposal, Registry, Rules},
     storage::{
         RegistryView, StateMachine,

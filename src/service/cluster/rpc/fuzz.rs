@@ -14,9 +14,9 @@ use crate::{
         limits::RPC_FRAME_BYTES_MAX,
     },
     cluster::{
+        identity::progress::Progress,
         rpc::transport::{Lane, NodeName},
         service::check_author,
-        state::progress::Progress,
     },
     fuzz::{Arriving, Target, TestRng},
     net::directory::ClientAddrs,

@@ -25,8 +25,8 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use crate::{
     base::ids::{HistoryId, InstanceId, StoreId},
     cluster::{
+        identity::progress::Progress,
         rpc::transport::{Lane, NodeName},
-        state::progress::Progress,
     },
     net::directory::ClientAddrs,
     registry::Rules,

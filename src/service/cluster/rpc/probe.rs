@@ -16,9 +16,9 @@ use super::{
 };
 use crate::{
     base::{clock, ids::InstanceId},
-    cluster::state::{
-        connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
-        stalls::ReplicationStalls,
+    cluster::{
+        liveness::connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
+        replication::stalls::ReplicationStalls,
     },
 };
 
@@ -125,7 +125,7 @@ impl<'a> ProbeConnection<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{base::codec, cluster::state::connectivity::PeerFault};
+    use crate::{base::codec, cluster::liveness::connectivity::PeerFault};
 
     /// Instances of different releases exchange these bytes.
     #[test]

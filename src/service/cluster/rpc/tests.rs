@@ -22,7 +22,7 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        handshake::handshaker::HandshakeError,
+        identity::handshaker::HandshakeError,
         rpc::transport::{Lane, Stream, Transport},
         service::ServeError,
     },

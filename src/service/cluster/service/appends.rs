@@ -21,8 +21,8 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
+        identity::progress::Progress,
         rpc::{Response, RpcRequest},
-        state::progress::Progress,
     },
     storage::raft_types::{TypeConfig, Vote},
 };

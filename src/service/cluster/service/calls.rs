@@ -13,9 +13,10 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
+        identity::{gate, progress::Progress},
+        liveness::lease::LEASE,
         membership::change::{Leading, transfer::end_lease},
         rpc::{AppendEntriesResponse, BootstrapAnswer, Change, Response, RpcRequest, VoteRequest},
-        state::{gate, lease::LEASE, progress::Progress},
     },
     registry::{BatchId, Command},
     storage::raft_types::TypeConfig,

@@ -23,15 +23,21 @@ use self::{
     snapshot::SnapshotReceiver,
 };
 use super::{
-    handshake::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
+    identity::{
+        handshaker::{HandshakeError, Handshaker, VerifiedPeer},
+        progress::Progress,
+    },
+    liveness::lease::LeaderLease,
     membership::upgrade::Upgrades,
-    replication::{network::MemberNetwork, proposer::EntryWriter, signals::SignalQueue},
+    replication::{
+        leader_state::LeaderState, network::MemberNetwork, proposer::EntryWriter,
+        signals::SignalQueue,
+    },
     rpc::{
         Response, RpcFrameError, RpcRequest,
         probe::ProbeConnection,
         transport::{Lane, NodeName, Stream},
     },
-    state::{leader_state::LeaderState, lease::LeaderLease, progress::Progress},
 };
 use crate::{
     base::ids::InstanceId,

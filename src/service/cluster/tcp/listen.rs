@@ -26,7 +26,7 @@ use super::{
 use crate::{
     base::{clock, log, mutex},
     cluster::{
-        handshake::handshaker::VerifiedPeer,
+        identity::handshaker::VerifiedPeer,
         rpc::{
             PeerRefusal,
             hello::Hello,

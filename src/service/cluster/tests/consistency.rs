@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::cluster::{
-    node::backup::BackupError,
-    state::divergence::{Divergence, UNFIT},
+    backup::BackupError,
+    consistency::divergence::{Divergence, UNFIT},
 };
 
 fn divergence_of(instance: &Instance) -> Divergence {

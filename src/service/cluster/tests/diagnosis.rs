@@ -4,8 +4,8 @@ use super::*;
 use crate::{
     cluster::{
         ClusterStatus,
+        backup::BackupError,
         membership::change::{Change, ChangeError},
-        node::backup::BackupError,
     },
     storage::sim_disk::Pace,
 };

@@ -1,7 +1,7 @@
 //! Tests of how soon a dead leader is replaced, and that a live leader is not.
 
 use super::*;
-use crate::cluster::state::lease::LEASE;
+use crate::cluster::liveness::lease::LEASE;
 
 #[tokio::test(start_paused = true)]
 async fn a_killed_leader_is_replaced_before_its_lease_expires() {

@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use super::*;
 use crate::{
     cluster::{
-        handshake::verified::VerifiedTransport,
+        identity::verified::VerifiedTransport,
         rpc::{AppendEntriesResponse, Link, Response, RpcRequest, snapshot},
     },
     storage::{

@@ -7,14 +7,15 @@ use super::*;
 use crate::{
     base::ids::{HistoryId, StoreId},
     cluster::{
-        handshake::{
+        identity::{
+            fenced::FenceReason,
             handshaker::{HandshakeError, Handshaker, VerifiedPeer},
             peers::Reachability,
+            progress::Progress,
             verified::VerifiedTransport,
         },
         membership::change::Change,
         rpc::hello::{Hello, Known, PeerFacts, PeerRefusal},
-        state::{fenced::FenceReason, progress::Progress},
     },
     registry::Rules,
     storage::raft_types::{LogId, TypeConfig, Vote},

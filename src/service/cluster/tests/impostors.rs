@@ -2,7 +2,7 @@
 //! copy of the instance's data directory. A restarted instance must not be mistaken for either.
 
 use super::*;
-use crate::cluster::handshake::peers::Reachability;
+use crate::cluster::identity::peers::Reachability;
 
 const IDS: [u64; 3] = [1, 2, 3];
 

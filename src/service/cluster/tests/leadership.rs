@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     cluster::{
         membership::change::{Change, ChangeError},
-        node::rejoin::Rejoin,
+        status::rejoin::Rejoin,
     },
     storage::sim_disk::Pace,
 };

@@ -40,10 +40,11 @@ use tokio::{
 use super::{
     ClientSessions, Cluster, ClusterError, ClusterOptions, LogBounds, MainLoop, RulesOptions,
     Started,
-    node::bootstrap::Bootstrap,
+    identity::gate::RaftGate,
+    liveness::timeouts::Timeouts,
+    membership::bootstrap::Bootstrap,
     rpc::transport::{Lane, NodeName, Stream, Transport},
     service::Service,
-    state::{gate::RaftGate, timeouts::Timeouts},
 };
 use crate::{
     base::{

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     base::limits::SNAPSHOT_BYTES_MAX,
     cluster::{
-        handshake::verified::VerifiedTransport,
+        identity::verified::VerifiedTransport,
         rpc::{
             CallError, Response, RpcFrame, RpcFrameReader, RpcRequest, frame, receipt, snapshot,
         },

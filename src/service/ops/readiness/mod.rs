@@ -8,7 +8,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     base::{clock, log},
-    cluster::{Cluster, node::rejoin::Rejoin},
+    cluster::{Cluster, status::rejoin::Rejoin},
     server::Phase,
     telemetry::metrics::Metrics,
 };

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     base::ids::{InstanceId, StoreId},
-    cluster::{rpc::Introduce, state::lease::LOST_AFTER},
+    cluster::{liveness::lease::LOST_AFTER, rpc::Introduce},
     storage::raft_types::Member,
 };
 

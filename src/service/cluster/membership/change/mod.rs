@@ -20,12 +20,9 @@ pub use crate::cluster::rpc::Change;
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{
-        handshake::peers::{Peers, Reachability},
-        replication::network::MemberNetwork,
-        state::{
-            leader_state::LeaderState,
-            lease::{FRESH, silence_of},
-        },
+        identity::peers::{Peers, Reachability},
+        liveness::lease::{FRESH, silence_of},
+        replication::{leader_state::LeaderState, network::MemberNetwork},
     },
     storage::{
         RegistryView, StateMachine,

@@ -20,8 +20,8 @@ use super::{
 use crate::{
     base::{clock, ids::InstanceId},
     cluster::{
+        liveness::lease::FRESH,
         rpc::{CallError, Introduce},
-        state::lease::FRESH,
     },
     storage::{
         StateMachine,

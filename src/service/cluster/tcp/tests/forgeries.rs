@@ -10,11 +10,11 @@ use super::*;
 use crate::{
     base::limits::RPC_STRANGERS_MAX,
     cluster::{
+        identity::progress::Progress,
         rpc::{
             RpcFrameReader, RpcRequest, frame,
             hello::{self, Hello, Known, PeerFacts},
         },
-        state::progress::Progress,
         tcp::certs::forge,
     },
     platform::tls_provider::tls_provider,

@@ -27,7 +27,12 @@ use crate::{
         ids::{Incarnation, InstanceId, PeerId, SessionId, StoreId, Timestamp},
     },
     cluster::{
-        handshake::{handshaker::Handshaker, verified::VerifiedTransport},
+        identity::{
+            handshaker::Handshaker,
+            progress::{self, Progress},
+            verified::VerifiedTransport,
+        },
+        liveness::lease::LeaderLease,
         membership::upgrade::{RAISE_AFTER, Upgrades},
         replication::{
             network::MemberNetwork,
@@ -35,10 +40,6 @@ use crate::{
         },
         rpc::transport::{Lane, Stream, Transport},
         service::{Service, ServiceOptions},
-        state::{
-            lease::LeaderLease,
-            progress::{self, Progress},
-        },
     },
     registry::{BatchId, Command, Proposal, Rules},
     storage::{
