@@ -221,7 +221,7 @@ impl World {
             return self.cut.clear();
         }
         let is_cut = |serial: &_| self.registry.cut_of(*serial).is_some();
-        let records = self.registry.image().records.iter();
+        let records = self.registry.dataset().records.iter();
         let cut = records.map(|(serial, _)| serial).filter(is_cut);
         let cut = cut.filter_map(|serial| self.registry.client(serial)).map(number_of);
         let living = cut.filter(|number| !self.dead.contains(number));

@@ -39,9 +39,12 @@ fn session(player: u32) -> SessionId {
 impl Bench {
     fn new(is_pool: bool, rooms: u32) -> Self {
         let registry = Registry::default();
-        let mut bench = Self { digest: RunningDigest::of(registry.image()), registry, is_pool };
+        let mut bench = Self { digest: RunningDigest::of(registry.dataset()), registry, is_pool };
         let policy = Policy { clients_per_source_max: u64::MAX / 8, ..Policy::default() };
-        bench.apply(vec![Command::Raise { rules: Rules::NEWEST }, Command::SetPolicy(policy)]);
+        bench.apply(vec![
+            Command::UpgradeRules { rules: Rules::NEWEST },
+            Command::SetPolicy(policy),
+        ]);
         bench.join(0..2 * rooms, 2 * rooms);
         bench
     }
@@ -79,7 +82,7 @@ impl Bench {
             let proposal = Proposal { at: Timestamp(1), batch: None, commands: commands.to_vec() };
             let began = clock::now();
             black_box(self.registry.apply(&proposal));
-            self.digest.follow(&self.registry.take_changed(), self.registry.image());
+            self.digest.follow(&self.registry.take_changed(), self.registry.dataset());
             took += clock::now() - began;
         }
         took

@@ -181,7 +181,7 @@ impl Bench {
             batch: None,
             commands: vec![Command::Start { instance: INSTANCE, incarnation: INCARNATION }],
         });
-        let digest = (!options.without_digest).then(|| RunningDigest::of(registry.image()));
+        let digest = (!options.without_digest).then(|| RunningDigest::of(registry.dataset()));
         let stride = if options.scattered { 0x9e_3779 } else { 1 };
         Self { registry, joined: 0, mended: 0, orphans: 0, sessions: 0, batches: 0, digest, stride }
     }
@@ -200,7 +200,7 @@ impl Bench {
         match job {
             Job::Join => self.join(),
             Job::JoinUnderCopy => {
-                let copy = self.registry.image().clone();
+                let copy = self.registry.dataset().clone();
                 let timing = self.join();
                 drop(copy);
                 timing
@@ -223,14 +223,14 @@ impl Bench {
             Job::Mend => self.mend(),
             Job::Copy => {
                 let begun = clock::now();
-                let copy = black_box(self.registry.image().clone());
+                let copy = black_box(self.registry.dataset().clone());
                 let took = clock::now() - begun;
                 Timing { operations: self.joined, took, wrong: copy.records.is_empty().into() }
             }
             Job::Rebuild => {
-                let image = self.registry.image().clone();
+                let dataset = self.registry.dataset().clone();
                 let begun = clock::now();
-                let rebuilt = black_box(Registry::from_image(image));
+                let rebuilt = black_box(Registry::from_dataset(dataset));
                 let took = clock::now() - begun;
                 Timing { operations: self.joined, took, wrong: rebuilt.is_err().into() }
             }
@@ -295,8 +295,8 @@ impl Bench {
         let applied = self.registry.apply(&proposal);
         let before = self.registry.take_changed();
         if let Some(digest) = &mut self.digest {
-            digest.follow(&before, self.registry.image());
-            black_box(digest.digest(&self.registry.image().meta));
+            digest.follow(&before, self.registry.dataset());
+            black_box(digest.digest(&self.registry.dataset().meta));
         }
         drop(black_box(before));
         let took = clock::now() - begun;

@@ -47,7 +47,7 @@ fn room() -> ChainName {
 impl World {
     fn new(rules: Rules) -> Self {
         let mut world = Self { now: START_MS, ..Self::default() };
-        world.apply(Command::Raise { rules });
+        world.apply(Command::UpgradeRules { rules });
         world.apply(Command::Start { instance: InstanceId(1), incarnation: Incarnation(1) });
         world
     }

@@ -395,10 +395,10 @@ impl Generator {
             let rules = self.raised_rules();
             self.has_graces = rules >= Rules::V11;
             self.has_operations = rules >= Rules::V12;
-            self.pending.push(Command::Raise { rules });
+            self.pending.push(Command::UpgradeRules { rules });
         }
         if self.upgrade_at.take_if(|at| *at == self.left).is_some() {
-            self.pending.push(Command::Raise { rules: Rules::NEWEST });
+            self.pending.push(Command::UpgradeRules { rules: Rules::NEWEST });
         }
         if let Some(command) = self.pending.pop() {
             return Some(Step { wait_ms: 0, behind_ms: 0, command, rebuild: false });
@@ -464,7 +464,7 @@ impl Generator {
                     *socket = Socket::placeholder(0, part);
                 }
             }
-        } else if let Command::SetTerms(terms) = &mut command {
+        } else if let Command::SetJoinPolicy(terms) = &mut command {
             terms.requires_encryption = extra.percent(70);
         }
         if self.links.is_empty() || extra.percent(40) {
@@ -485,7 +485,7 @@ impl Generator {
         let extra = &mut self.extra;
         if extra.percent(3) {
             self.pending.push(Command::SetIssuer(IssuerSeed::new([extra.pick(&[1, 2]); 32])));
-            self.pending.push(Command::SetTerms(Box::new(JoinPolicy {
+            self.pending.push(Command::SetJoinPolicy(Box::new(JoinPolicy {
                 chain: ChainName(Arc::from("blue")),
                 token: None,
                 connected_max: None,
@@ -627,9 +627,9 @@ impl Generator {
     fn join_policy(&mut self) -> Command {
         let chain = ChainName(Arc::from("blue"));
         if self.random.percent(20) {
-            return Command::DropTerms { chain };
+            return Command::DeleteJoinPolicy { chain };
         }
-        Command::SetTerms(Box::new(JoinPolicy {
+        Command::SetJoinPolicy(Box::new(JoinPolicy {
             chain,
             token: self.random.percent(50).then_some(TOKEN),
             connected_max: self.random.percent(30).then(|| self.random.under(3)),

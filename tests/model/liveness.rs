@@ -79,7 +79,7 @@ impl World {
     }
 
     fn clients(&self, chain: &ChainName) -> Vec<Client> {
-        let records = self.registry.image().records.iter();
+        let records = self.registry.dataset().records.iter();
         let clients = records.filter_map(|(_, record)| record.client().cloned());
         clients.filter(|client| client.chain == *chain).collect()
     }
@@ -97,7 +97,7 @@ impl World {
         loop {
             let clients = self.clients(chain);
             let asks = clients.iter().flat_map(|c| [c.tail_side.ask(), c.head_side.ask()]);
-            let records = self.registry.image().records.iter();
+            let records = self.registry.dataset().records.iter();
             let strangers = records.filter_map(|(_, record)| Some(&record.caller()?.ask));
             let offered = asks
                 .flatten()
@@ -133,7 +133,7 @@ pub(crate) fn survivors_become_one_path(seed: u64, weights: Weights) {
             world.apply(0, Command::Disconnect { session: ask.session });
         }
     }
-    let records = world.registry.image().records.iter();
+    let records = world.registry.dataset().records.iter();
     let strangers = records.filter_map(|(_, record)| Some(record.caller()?.ask.session));
     for session in strangers.collect::<Vec<_>>() {
         world.apply(0, Command::Disconnect { session });

@@ -21,7 +21,7 @@ impl Mirror {
     /// Returns the state that a watcher of all chains should have rebuilt from this registry.
     pub(crate) fn of(registry: &Registry) -> Self {
         let mut rooms = BTreeMap::<_, MirroredRoom>::new();
-        for (_, record) in registry.image().records.iter() {
+        for (_, record) in registry.dataset().records.iter() {
             if let Record::Room(it) = record {
                 let room = rooms.entry(it.chain.clone()).or_default();
                 (room.version, room.is_closed) = (it.state.version, it.is_closed);

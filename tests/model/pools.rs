@@ -230,7 +230,7 @@ impl World {
                 let (target, reason) = (BanTarget::User(player.to_string().into()), String::new());
                 let action = BackEndAction::Ban { target, reason, ban_ms: BAN_MS };
                 let order = BackEndCommand::new(ChainName(room.as_str().into()), 0, action);
-                self.apply(Command::Order(Box::new(order)));
+                self.apply(Command::BackEnd(Box::new(order)));
                 self.ban(player, room);
             }
             (kind, _, recent) => {
@@ -275,13 +275,13 @@ pub(crate) fn assert_agrees(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut random = TestRng::from_seed(seed);
     let seats = random.pick(&[1, 2, 2, 3, 4]);
     let mut world = World { seats, pool: format!("duel~{seats}~"), ..World::default() };
-    world.apply(Command::Raise { rules: Rules::NEWEST });
+    world.apply(Command::UpgradeRules { rules: Rules::NEWEST });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
     for _ in 0..300 {
         world.step(&mut random);
         world.compare();
         if random.percent(5) {
-            world.registry = Registry::from_image(world.registry.image().clone()).unwrap();
+            world.registry = Registry::from_dataset(world.registry.dataset().clone()).unwrap();
         }
     }
     world.outcomes

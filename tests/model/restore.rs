@@ -25,10 +25,10 @@ pub(crate) fn assert_runs_on(seed: u64, weights: Weights) {
 }
 
 fn restore_and_wait(backup: &Registry) -> Result<(), Box<dyn std::error::Error>> {
-    let mut registry = Registry::from_image(backup.image().clone())?;
+    let mut registry = Registry::from_dataset(backup.dataset().clone())?;
     restart_instances(&mut registry, backup.now());
     registry.leave_history_at(1_800_000_000_000);
-    let mut registry = Registry::from_image(registry.image().clone())?;
+    let mut registry = Registry::from_dataset(registry.dataset().clone())?;
     for wait_ms in [100, 3_000, 60_000, 60_000] {
         registry.leader_changed();
         let at = registry.now().plus_ms(wait_ms);

@@ -176,7 +176,7 @@ impl World {
             }
         };
         let order = BackEndCommand::new(ChainName::default(), 0, action);
-        let (_, result) = self.apply(Command::Order(Box::new(order))).order_results[0];
+        let (_, result) = self.apply(Command::BackEnd(Box::new(order))).back_end_results[0];
         if kind == 0 && version != self.state.0 {
             return assert_eq!(result, Err(RoomError::Conflict));
         }
@@ -601,7 +601,7 @@ pub(crate) fn welcome_in(outcome: &Applied) -> Option<(u64, String)> {
 pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
     eprintln!("EMNETCHAIN_TEST_SEED={seed}");
     let (mut world, mut random) = (World::default(), TestRng::from_seed(seed));
-    world.apply(Command::Raise { rules });
+    world.apply(Command::UpgradeRules { rules });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
     for _ in 0..200 {
         if world.clients.is_empty() && random.percent(50) {
@@ -617,7 +617,7 @@ pub(crate) fn assert_agrees(seed: u64, rules: Rules) {
         }
         world.compare();
         if random.percent(5) {
-            world.registry = Registry::from_image(world.registry.image().clone()).unwrap();
+            world.registry = Registry::from_dataset(world.registry.dataset().clone()).unwrap();
         }
     }
 }

@@ -12,7 +12,7 @@ use emnetchain_common::base::{
 };
 use emnetchain_service::{
     registry::{
-        Applied, Command, Effect, Image, LinkedBy, MemberChange, Message, Meta, Notification,
+        Applied, Command, Dataset, Effect, LinkedBy, MemberChange, Message, Meta, Notification,
         PartnerUpdate, PathReport, Proposal, Record, Registry, RoomNotice, Serial, Table,
     },
     storage::{RunningDigest, digest},
@@ -71,7 +71,7 @@ impl Run {
         let before = self.registry.totals().clients;
         let applied = self.registry.apply(&proposal);
         self.follow_hosts(&applied.member_changes)?;
-        let answers = self.registry.image().records.iter().filter_map(|(_, record)| {
+        let answers = self.registry.dataset().records.iter().filter_map(|(_, record)| {
             let Record::Answer(answer) = record else { return None };
             Some((answer.id.clone(), answer.socket, answer.source))
         });
@@ -113,13 +113,13 @@ impl Run {
         equal("a replica's work", &applied, &self.replica.apply(&proposal))?;
         equal("its deadline", &self.registry.next_deadline(), &self.replica.next_deadline())?;
         let changed = self.registry.take_changed();
-        self.running.follow(&changed, self.registry.image());
+        self.running.follow(&changed, self.registry.dataset());
         if self.thorough {
-            let image = self.registry.image();
-            equal("the digest", &digest(image), &self.running.digest(&image.meta))?;
+            let dataset = self.registry.dataset();
+            equal("the digest", &digest(dataset), &self.running.digest(&dataset.meta))?;
         }
         for serial in changed.into_keys() {
-            match self.registry.image().records.get(serial) {
+            match self.registry.dataset().records.get(serial) {
                 Some(record) => self.disk.insert(serial, codec::encode(record)),
                 None => self.disk.remove(&serial),
             };
@@ -206,22 +206,23 @@ impl Run {
     /// Rebuilds a registry, alternately from a copy of the image and from the stored bytes.
     fn rebuilt(&self) -> Result<Registry, String> {
         if self.log.len().is_multiple_of(2) {
-            let image = self.registry.image().clone();
-            return Registry::from_image(image).map_err(|violation| format!("image: {violation}"));
+            let dataset = self.registry.dataset().clone();
+            return Registry::from_dataset(dataset)
+                .map_err(|violation| format!("image: {violation}"));
         }
-        let image = self.disk_image()?;
-        Registry::from_image(image).map_err(|violation| format!("disk: {violation}"))
+        let dataset = self.disk_image()?;
+        Registry::from_dataset(dataset).map_err(|violation| format!("disk: {violation}"))
     }
 
-    fn disk_image(&self) -> Result<Image, String> {
-        let meta = codec::encode(&self.registry.image().meta);
+    fn disk_image(&self) -> Result<Dataset, String> {
+        let meta = codec::encode(&self.registry.dataset().meta);
         let meta: Meta = codec::decode(&meta).map_err(|error| error.to_string())?;
         let mut records = Table::default();
         for (serial, bytes) in &self.disk {
             let record: Record = codec::decode(bytes).map_err(|error| error.to_string())?;
             records.insert(*serial, record);
         }
-        Ok(Image { meta, records })
+        Ok(Dataset { meta, records })
     }
 
     /// The final checks. A replay of the log must give the same registry, even when commands with
@@ -238,10 +239,10 @@ impl Run {
             }
             equal("the replay's effects", &effects, &replay.apply(&proposal).effects)?;
         }
-        equal("the replica's image", self.registry.image(), self.replica.image())?;
-        equal("the replay's image", self.registry.image(), replay.image())?;
+        equal("the replica's image", self.registry.dataset(), self.replica.dataset())?;
+        equal("the replay's image", self.registry.dataset(), replay.dataset())?;
         equal("the replay's deadline", &self.registry.next_deadline(), &replay.next_deadline())?;
-        equal("the disk's image", self.registry.image(), &self.disk_image()?)
+        equal("the disk's image", self.registry.dataset(), &self.disk_image()?)
     }
 }
 

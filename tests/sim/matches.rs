@@ -238,7 +238,7 @@ fn the_check_rejects_a_needless_room() {
         let applied = registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
         (registry.clone(), command, applied)
     };
-    apply(Command::Raise { rules: Rules::NEWEST });
+    apply(Command::UpgradeRules { rules: Rules::NEWEST });
     let client = SimClient::new_v2(1);
     let request = Box::new(SignIn {
         session: SessionId { instance: InstanceId(1), incarnation: Incarnation(0), connection: 1 },

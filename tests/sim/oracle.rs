@@ -337,8 +337,9 @@ impl Oracle {
             let (who_short, short) = (who.0, image >> 48);
             state.trace.note(format!("{who_short} applied {}: {short:x}", entry.log_id));
             if index % CHECK_EVERY == who.0 {
-                let whole = view
-                    .read(|registry| registry.check().map(|()| storage::digest(registry.image())));
+                let whole = view.read(|registry| {
+                    registry.check().map(|()| storage::digest(registry.dataset()))
+                });
                 let whole = whole.map_err(|violation| format!("check: {violation}"))?;
                 require(whole == image, "S10: a digest is one of the whole registry", || {
                     format!("{who:?} at {index}")
@@ -411,7 +412,7 @@ impl State {
     /// version.
     fn check_raise(&self, proposal: &Proposal) -> Result<(), String> {
         let raised = proposal.commands.iter().find_map(|command| match command {
-            Command::Raise { rules } if *rules > self.registry.rules() => Some(*rules),
+            Command::UpgradeRules { rules } if *rules > self.registry.rules() => Some(*rules),
             _ => None,
         });
         let Some(rules) = raised else { return Ok(()) };
@@ -442,13 +443,13 @@ impl State {
             EntryPayload::Blank => {
                 self.registry.leader_changed();
                 self.single.leader_changed();
-                self.running.follow(&self.registry.take_changed(), self.registry.image());
+                self.running.follow(&self.registry.take_changed(), self.registry.dataset());
             }
             EntryPayload::Normal(proposal) => {
                 self.check_rules_in_force(proposal)?;
                 self.leaders.check_timestamp(entry.log_id, proposal, &self.registry)?;
                 let applied = self.registry.apply(proposal);
-                self.running.follow(&self.registry.take_changed(), self.registry.image());
+                self.running.follow(&self.registry.take_changed(), self.registry.dataset());
                 self.count_links(&applied);
                 self.check_commands(proposal, &applied)?;
                 effects = applied.effects;
@@ -462,7 +463,7 @@ impl State {
                 self.stats.changes += 1;
             }
         }
-        let image = self.running.digest(&self.registry.image().meta);
+        let image = self.running.digest(&self.registry.dataset().meta);
         let digest = digest(&entry.fields());
         self.log.insert(index, CommittedEntry { id: entry.log_id, digest, image, effects });
         self.leaders.on_commit(entry.log_id);
@@ -523,7 +524,7 @@ impl State {
     /// Refreshes `sockets` if any client's record has changed.
     fn note_sockets(&mut self) {
         let changed = self.single.take_changed();
-        let records = &self.single.image().records;
+        let records = &self.single.dataset().records;
         let is_client = |record: Option<&Record>| matches!(record, Some(Record::Client(_)));
         let mut both = changed.iter().map(|(serial, old)| (old.as_deref(), records.get(*serial)));
         if !both.any(|(old, new)| is_client(old) || is_client(new)) {
@@ -542,7 +543,7 @@ impl State {
 /// ends links. A write to a room's state must not affect links, so it is checked as a `Tick`.
 fn for_chain_rules(command: &Command) -> &Command {
     match command {
-        Command::Order(order) if matches!(order.action, BackEndAction::SetState { .. }) => {
+        Command::BackEnd(order) if matches!(order.action, BackEndAction::SetState { .. }) => {
             &Command::Tick
         }
         _ => command,
@@ -573,7 +574,8 @@ fn the_answer_checks_accept_a_set_state_order_and_reject_a_ban() {
 
     crate::begin_time();
     let check = |action| {
-        let order = Command::Order(Box::new(BackEndCommand::new(ChainName::default(), 1, action)));
+        let order =
+            Command::BackEnd(Box::new(BackEndCommand::new(ChainName::default(), 1, action)));
         let mut state = State::default();
         let proposal = Proposal { at: state.registry.now(), batch: None, commands: vec![order] };
         let applied = state.registry.apply(&proposal);

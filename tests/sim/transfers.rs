@@ -151,7 +151,7 @@ impl World {
             let data = StateBytes(Arc::from([self.events.to_le_bytes()[0]; ROOM_STATE_BYTES_MAX]));
             let order =
                 BackEndCommand::new(chain, self.events, BackEndAction::SetState { version, data });
-            self.instances[&at].propose(Command::Order(Box::new(order)));
+            self.instances[&at].propose(Command::BackEnd(Box::new(order)));
         }
     }
 

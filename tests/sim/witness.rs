@@ -317,7 +317,7 @@ impl Witness {
         let forget =
             |record: &Record| Some(Command::Disconnect { session: record.caller()?.ask.session });
         let forgotten: Vec<Command> = view.read(|registry| {
-            registry.image().records.iter().filter_map(|(_, record)| forget(record)).collect()
+            registry.dataset().records.iter().filter_map(|(_, record)| forget(record)).collect()
         });
         proposal.commands.splice(0..0, forgotten);
     }

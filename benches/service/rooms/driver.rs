@@ -66,7 +66,7 @@ impl Driver {
             Self { registry, commands: 0, busy, has_keys: true, payload, clients: 0, rooms: 0 };
         driver.apply(vec![
             Command::Start { instance: INSTANCE, incarnation: INCARNATION },
-            Command::Raise { rules: Rules::NEWEST },
+            Command::UpgradeRules { rules: Rules::NEWEST },
             Command::SetIssuer(IssuerSeed::new([1; 32])),
         ]);
         driver
@@ -135,7 +135,7 @@ impl Driver {
     /// elapsed log time. Returns `None` if records remain that will never expire.
     pub(crate) fn drain(&mut self) -> Option<Duration> {
         let begun = self.registry.now();
-        while !self.registry.image().records.is_empty() {
+        while !self.registry.dataset().records.is_empty() {
             self.tick(self.registry.next_deadline()?);
         }
         Some(Duration::from_millis(self.registry.now().ms_since(begun)))

@@ -547,12 +547,12 @@ impl Core {
         self.messaging.try_flush(mark)
     }
 
-    pub(super) fn multicast_mark(&self) -> u64 {
-        self.messaging.multicast_mark()
+    pub(super) fn end_to_end_mark(&self) -> u64 {
+        self.messaging.end_to_end_mark()
     }
 
-    pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
-        self.messaging.try_flush_multicast(mark)
+    pub(super) fn try_flush_end_to_end(&mut self, mark: u64) -> bool {
+        self.messaging.try_flush_end_to_end(mark)
     }
 
     pub(super) fn try_flush_to(&mut self, flush: &mut RecipientFlush) -> bool {

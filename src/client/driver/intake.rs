@@ -109,10 +109,11 @@ impl CommandIntake {
                 core.handle(Input::Reliable(message), now);
             }
             AnyCommand::Reliable(ReliableCommand::Flush { to: Some(to), done }) => {
-                self.recipient_flushes.push((RecipientFlush::new(to, core.multicast_mark()), done));
+                self.recipient_flushes
+                    .push((RecipientFlush::new(to, core.end_to_end_mark()), done));
             }
             AnyCommand::Reliable(ReliableCommand::Flush { to: None, done }) => {
-                self.chain_flushes.push((core.multicast_mark(), done));
+                self.chain_flushes.push((core.end_to_end_mark(), done));
             }
             AnyCommand::Unreliable(UnreliableCommand { to, bytes }) => {
                 core.handle(Input::Unreliable { to, bytes: &bytes }, now);
@@ -123,7 +124,7 @@ impl CommandIntake {
     /// Publishes the losses so far, and answers the flushes that have nothing left to wait for.
     pub(super) fn complete_flushes(&mut self, core: &mut Core, shared: &NodeShared) {
         let settled = (self.chain_flushes)
-            .extract_if(.., |(count, done)| done.is_closed() || core.try_flush_multicast(*count));
+            .extract_if(.., |(count, done)| done.is_closed() || core.try_flush_end_to_end(*count));
         let mut complete = Vec::from_iter(settled.map(|(_, done)| done));
         let acknowledged = (self.neighbour_flushes)
             .extract_if(.., |(mark, done)| done.is_closed() || core.try_flush(*mark));

@@ -7,7 +7,7 @@ use ring::{
     signature::{ED25519, Ed25519KeyPair, UnparsedPublicKey},
 };
 
-use super::multicast::MessageLogId;
+use super::delivery::MessageLogId;
 use crate::base::{
     ids::MemberId,
     keys::{MemberKey, PublicKeys},

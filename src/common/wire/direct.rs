@@ -5,11 +5,11 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::{
     certificate::{CERTIFICATE_BYTES, MemberCertificate, take_array},
+    delivery::{CHUNK_BYTES, ControlFrame, take_counter},
     frames::put_frame,
     mesh::{
         NEIGHBOURS_BYTES_MAX, NeighbourReport, SHORT_PROGRESS_BYTES_MAX, put_report, take_report,
     },
-    multicast::{CHUNK_BYTES, ControlFrame, take_counter},
     tree::{TREE_FRAME_BYTES_MAX, TreeFrame},
 };
 use crate::base::{ids::MemberId, limits::RELIABLE_BYTES_MAX};

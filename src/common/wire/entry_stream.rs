@@ -5,9 +5,9 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::{
     certificate::{CERTIFICATE_BYTES, MemberCertificate},
+    delivery::{EntryFrame, MessageLogId, take_counter},
     frames::put_frame,
     mesh::{FAN_OUT_BYTES_MAX, FanOutFrame},
-    multicast::{EntryFrame, MessageLogId, take_counter},
     signed::{BATCH_CHUNKS_MAX, SERVED_MAX, SignedBatch, put_served, take_served},
 };
 use crate::base::ids::MemberId;

@@ -11,7 +11,7 @@
 //! | `a` | acknowledgement | the number of messages accepted so far, modulo 2³² (4 bytes) |
 //!
 //! A QUIC datagram is a kind and a body. `t` is a clock reading; unknown kinds are ignored.
-//! [`super::multicast`] has the kinds of end-to-end delivery.
+//! [`super::delivery`] has the kinds of end-to-end delivery.
 
 use crate::base::limits::LINK_MESSAGE_BYTES_MAX;
 

@@ -8,11 +8,11 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::{
     certificate::{Signature, take_array},
-    frames::put_frame,
-    multicast::{
+    delivery::{
         CHUNK_BYTES, ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageChunk,
         MessageKind, MessageLogId,
     },
+    frames::put_frame,
     routed::RoutedDatagram,
     signed::{BATCH_CHUNKS_MAX, SignedBatch, chunk_digest},
 };

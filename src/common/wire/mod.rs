@@ -48,6 +48,8 @@ pub mod certificate;
 pub mod chain;
 pub mod decoder;
 #[cfg(feature = "client")]
+pub mod delivery;
+#[cfg(feature = "client")]
 pub mod description;
 #[cfg(feature = "client")]
 pub mod direct;
@@ -70,8 +72,6 @@ pub mod identity;
 pub mod members;
 #[cfg(feature = "client")]
 pub mod mesh;
-#[cfg(feature = "client")]
-pub mod multicast;
 mod object;
 #[cfg(feature = "client")]
 pub mod pipe;

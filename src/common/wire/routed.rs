@@ -4,7 +4,7 @@ use bytes::{Buf as _, BufMut as _};
 
 use super::{
     certificate::{MemberCertificate, Signature, signing_context, take_array},
-    multicast::{MessageKind, MessageLogId, put_addressee, take_addressee, take_counter},
+    delivery::{MessageKind, MessageLogId, put_addressee, take_addressee, take_counter},
     signed::{put_served, take_served},
 };
 use crate::base::{ids::MemberId, limits::UNRELIABLE_BYTES_MAX};

@@ -8,8 +8,8 @@ use ring::digest::{Context, SHA256};
 
 use super::{
     certificate::{Signature, signing_context, take_array},
+    delivery::{LogOffset, MessageChunk, MessageLogId, put_addressee},
     frames::put_frame,
-    multicast::{LogOffset, MessageChunk, MessageLogId, put_addressee},
 };
 use crate::base::ids::MemberId;
 

@@ -3,7 +3,7 @@
 
 use bytes::{Buf as _, BufMut as _};
 
-use super::{frames::put_frame, multicast::MessageLogId};
+use super::{delivery::MessageLogId, frames::put_frame};
 
 /// The size in bytes of the longest frame's body.
 pub(super) const TREE_FRAME_BYTES_MAX: usize = 16;

@@ -116,13 +116,13 @@ pub enum Command {
     Tick,
     /// Sets the cluster's history id. The first leader proposes it; it is ignored if the id is
     /// already set.
-    Found {
+    SetHistoryId {
         /// The id, chosen at random.
         history: HistoryId,
     },
     /// Upgrades the cluster to a rules version; ignored unless it is newer than the current
     /// version.
-    Raise {
+    UpgradeRules {
         /// The new version.
         rules: Rules,
     },
@@ -144,14 +144,14 @@ pub enum Command {
         session: SessionId,
     },
     /// Protocol 2's STATUS: respond with the chain's totals.
-    Count {
+    QueryStatus {
         /// The connection that asked.
         session: SessionId,
     },
     /// An operator sets a chain's join policy.
-    SetTerms(Box<JoinPolicy>),
+    SetJoinPolicy(Box<JoinPolicy>),
     /// An operator removes a chain's join policy.
-    DropTerms {
+    DeleteJoinPolicy {
         /// The chain.
         chain: ChainName,
     },
@@ -190,7 +190,7 @@ pub enum Command {
     Expel(Box<Expulsion>),
     /// A back end changes a room.
     #[serde(with = "crate::base::codec::Only::<8>")]
-    Order(Box<BackEndCommand>),
+    BackEnd(Box<BackEndCommand>),
     /// The client of this session has connected over a WebSocket.
     #[serde(with = "crate::base::codec::Only::<8>")]
     MarkPage(SessionId),
@@ -209,7 +209,8 @@ pub enum Command {
     TurnedAway(Box<SecretHash>),
     /// An operator changes a chain's join policy, or removes one or all of its clients, if the
     /// operation's condition holds. From rules version 12 on, instances propose this in place of
-    /// [`Self::SetTerms`], [`Self::DropTerms`], [`Self::DropChain`] and [`Self::Expel`].
+    /// [`Self::SetJoinPolicy`], [`Self::DeleteJoinPolicy`], [`Self::DropChain`] and
+    /// [`Self::Expel`].
     #[serde(with = "crate::base::codec::Only::<12>")]
     Operate(Box<OperatorCommand>),
     /// Protocol 2's FAREWELL: a node that is ending names the messages that it holds.
@@ -309,7 +310,7 @@ impl Command {
         }
         let is_v8 = matches!(
             self,
-            Self::EndHandshake(_) | Self::MarkPage(_) | Self::Order(_) | Self::Unresponsive(_)
+            Self::EndHandshake(_) | Self::MarkPage(_) | Self::BackEnd(_) | Self::Unresponsive(_)
         ) || matches!(self, Self::SignInChecked(it) if it.grants != Grants::default());
         if is_v8 {
             return Rules::V8;
@@ -321,13 +322,13 @@ impl Command {
                 | Self::SetIssuer(_)
                 | Self::SignInChecked(_)
                 | Self::SignInWithKeys(_)
-        ) || matches!(self, Self::SetTerms(terms) if terms.is_strict);
+        ) || matches!(self, Self::SetJoinPolicy(terms) if terms.is_strict);
         if is_v7 {
             return Rules::V7;
         }
         let is_v4 = matches!(self, Self::ReportPath(_) | Self::Signal(_))
             || matches!(self, Self::SignIn(request) if request.profile.has_ice)
-            || matches!(self, Self::SetTerms(terms) if terms.requires_encryption);
+            || matches!(self, Self::SetJoinPolicy(terms) if terms.requires_encryption);
         if is_v4 {
             return Rules::V4;
         }
@@ -348,9 +349,9 @@ impl Command {
             Self::SignIn(request) => &request.chain,
             Self::SignInWithKeys(it) => &it.request.chain,
             Self::SignInChecked(it) => &it.request.chain,
-            Self::SetTerms(terms) => &terms.chain,
-            Self::DropTerms { chain } | Self::DropChain(chain) => chain,
-            Self::Order(order) => &order.chain,
+            Self::SetJoinPolicy(terms) => &terms.chain,
+            Self::DeleteJoinPolicy { chain } | Self::DropChain(chain) => chain,
+            Self::BackEnd(order) => &order.chain,
             Self::Operate(operation) => &operation.chain,
             _ => return None,
         })
@@ -363,7 +364,7 @@ impl Command {
             && let MemberAction::SetState { data, .. } = &command.action
         {
             data.0.len()
-        } else if let Self::Order(order) = self
+        } else if let Self::BackEnd(order) = self
             && let BackEndAction::SetState { data, .. } = &order.action
         {
             data.0.len()
@@ -381,7 +382,7 @@ impl Command {
             | Self::AddPeer { session, .. }
             | Self::AskIp { session, .. }
             | Self::Connect { session, .. }
-            | Self::Count { session }
+            | Self::QueryStatus { session }
             | Self::Delivered { session }
             | Self::Disconnect { session }
             | Self::HalfClose { session }
@@ -398,16 +399,16 @@ impl Command {
             Self::Late(request) => request.command().session(),
             Self::Behind(_)
             | Self::DropChain(_)
-            | Self::DropTerms { .. }
+            | Self::DeleteJoinPolicy { .. }
             | Self::Expel(_)
             | Self::Operate(_)
-            | Self::Order(_)
+            | Self::BackEnd(_)
             | Self::SetAbandonedRetention(_)
-            | Self::Found { .. }
-            | Self::Raise { .. }
+            | Self::SetHistoryId { .. }
+            | Self::UpgradeRules { .. }
             | Self::SetIssuer(_)
             | Self::SetPolicy(_)
-            | Self::SetTerms(_)
+            | Self::SetJoinPolicy(_)
             | Self::Start { .. }
             | Self::Tick
             | Self::TurnedAway(_)

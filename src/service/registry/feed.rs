@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    Account, Attributes, DepartureReason, Grants, Image, MemberChange, Record, Registry, Room,
+    Account, Attributes, Dataset, DepartureReason, Grants, MemberChange, Record, Registry, Room,
     RoomChange, Serial,
 };
 use crate::base::{ids::ChainName, keys::MemberKey};
@@ -183,9 +183,9 @@ impl Registry {
     }
 }
 
-impl Image {
+impl Dataset {
     /// Returns the events that describe the chains in `scope` to a new watcher. This scans all
-    /// records and needs no index, so it can run on a clone of the image while the registry keeps
+    /// records and needs no index, so it can run on a clone of the dataset while the registry keeps
     /// applying entries.
     pub(crate) fn into_list(self, scope: &ChainScope) -> impl Iterator<Item = FeedEvent> + use<> {
         let (mut members, mut attributes, mut rooms) = (Vec::new(), Vec::new(), Vec::new());

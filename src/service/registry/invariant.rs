@@ -7,7 +7,7 @@ use super::{
 };
 use crate::base::ids::Part;
 
-/// A violated invariant. It indicates a damaged image, or a bug in the registry.
+/// A violated invariant. It indicates a damaged dataset, or a bug in the registry.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{promise} (record {serial:?})")]
 pub struct Violation {
@@ -92,7 +92,7 @@ impl Registry {
     /// pair could still give a node a plain JSON partner.
     fn kinds_are_apart(&self) -> Result<(), Violation> {
         let are_apart = self.rules().separates_kinds();
-        for (serial, record) in self.image.records.iter() {
+        for (serial, record) in self.dataset.records.iter() {
             let Some(client) = record.client() else { continue };
             let is_plain = are_apart && !self.is_node(serial);
             let is_placed = (client.kind == ChainKind::Plain) == is_plain;
@@ -105,8 +105,8 @@ impl Registry {
     }
 
     fn links_are_symmetric(&self) -> Result<(), Violation> {
-        for (serial, _) in self.image.records.iter() {
-            let known = serial < self.image.meta.next_serial;
+        for (serial, _) in self.dataset.records.iter() {
+            let known = serial < self.dataset.meta.next_serial;
             require(known, "serials are given out in order", serial)?;
         }
         for (_, chain) in self.index.chains.iter() {
@@ -200,7 +200,7 @@ impl Registry {
     /// Verifies that each protocol 2 client has exactly one account, that its unlinked sockets wait
     /// whenever they may, and that it has been sent its current state.
     fn sent_updates_match_state(&self) -> Result<(), Violation> {
-        for (serial, record) in self.image.records.iter() {
+        for (serial, record) in self.dataset.records.iter() {
             let Record::Account(account) = record else { continue };
             let client = account.client;
             let is_found = self.index.accounts.of(client) == Some(serial)
@@ -246,10 +246,10 @@ impl Registry {
     }
 
     fn index_follows_records(&self) -> Result<(), Violation> {
-        let index = Index::build(&self.image, Sockets::of(&self.image));
-        let mut rebuilt = Self { image: self.image.clone(), index, ..Self::default() };
+        let index = Index::build(&self.dataset, Sockets::of(&self.dataset));
+        let mut rebuilt = Self { dataset: self.dataset.clone(), index, ..Self::default() };
         rebuilt.settle();
-        if rebuilt.index != self.index || rebuilt.image != self.image {
+        if rebuilt.index != self.index || rebuilt.dataset != self.dataset {
             return Err(Violation::new("the index is the one that the records give"));
         }
         Ok(())

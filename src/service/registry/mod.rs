@@ -66,6 +66,7 @@
 //! [`ChainName`]: crate::base::ids::ChainName
 
 mod account;
+mod back_end;
 mod census;
 mod chain_key;
 pub(crate) mod collections;
@@ -79,7 +80,6 @@ mod index;
 mod invariant;
 mod members;
 mod operation;
-mod order;
 mod outcome;
 mod policy;
 pub(crate) mod query;
@@ -97,6 +97,7 @@ pub use account::{
     Account, BoundKeys, ChainMembership, Grace, LastSent, ProbeState, Profile, ProgramRun,
     SecretHash, SignIn, UnlinkedReason,
 };
+pub use back_end::{BackEndAction, BackEndCommand, BanTarget};
 pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};
 use chain_key::ChainKey;
@@ -118,7 +119,6 @@ pub use operation::{
     OperationOutcome, OperationRefusal, OperationVerdict, OperatorAction, OperatorCommand,
     PolicyFields,
 };
-pub use order::{BackEndAction, BackEndCommand, BanTarget};
 pub use outcome::Applied;
 pub(crate) use outcome::MatchOutcome;
 pub use policy::{JoinPolicy, Policy, Rules};
@@ -126,7 +126,7 @@ pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub(crate) use query::presence::Company;
 pub use query::window::{CutOff, Window, WindowEntry};
 pub use record::{
-    Answer, Caller, Client, ConnectionState, Cut, Image, Instance, Meta, Parting, Past, Peer,
+    Answer, Caller, Client, ConnectionState, Cut, Dataset, Instance, Meta, Parting, Past, Peer,
     PendingRef, PendingRequest, Record, RecoveryProgress, Request, Section, Side,
 };
 pub(crate) use room::RoomChange;
@@ -156,7 +156,7 @@ use index::sockets::Sockets;
 /// All chains, repairs and EMNet entries.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
-    image: Image,
+    dataset: Dataset,
     index: Index,
     /// The records that have changed since the expiry and eviction orders were last updated (see
     /// `index::removal_order`).
@@ -173,11 +173,11 @@ pub struct Registry {
     feed: feed::FeedDraft,
 }
 
-/// Two registries are equal if their images are equal. The other fields are derived from the image,
-/// or are temporary.
+/// Two registries are equal if their datasets are equal. The other fields are derived from the
+/// dataset, or are temporary.
 impl PartialEq for Registry {
     fn eq(&self, other: &Self) -> bool {
-        self.image == other.image
+        self.dataset == other.dataset
     }
 }
 
@@ -208,20 +208,20 @@ impl Registry {
     /// Rebuilds a registry, with all its indexes, from its persistent state.
     ///
     /// # Errors
-    /// If the records contradict each other. That means that the image is damaged, or was written
+    /// If the records contradict each other. That means that the dataset is damaged, or was written
     /// by a newer version.
-    pub fn from_image(image: Image) -> Result<Self, Violation> {
+    pub fn from_dataset(dataset: Dataset) -> Result<Self, Violation> {
         // Sorting the sockets takes as long as building all other indexes, so it gets its own
         // thread.
         let (sockets, mut index) = thread::scope(|scope| {
-            let sockets = scope.spawn(|| Sockets::of(&image));
-            let index = Index::build(&image, Sockets::default());
+            let sockets = scope.spawn(|| Sockets::of(&dataset));
+            let index = Index::build(&dataset, Sockets::default());
             (sockets.join(), index)
         });
         index.sockets = sockets.unwrap_or_else(|panic| resume_unwind(panic));
-        let [touched, changed] = [image.meta.next_serial; 2].map(ChangedRecords::since);
-        let mut registry = Self { image, index, touched, changed, ..Self::default() };
-        // Settling restores the timers of open windows, which are not stored. A sound image was
+        let [touched, changed] = [dataset.meta.next_serial; 2].map(ChangedRecords::since);
+        let mut registry = Self { dataset, index, touched, changed, ..Self::default() };
+        // Settling restores the timers of open windows, which are not stored. A sound dataset was
         // settled before it was saved, so this must produce no message and no event.
         registry.settle();
         registry.update_removal_orders();
@@ -257,38 +257,43 @@ impl Registry {
     }
 
     /// Returns the records that have changed since the last call, each with its earlier value, or
-    /// with `None` if the record is new. If [`Image::records`] no longer holds a returned serial,
+    /// with `None` if the record is new. If [`Dataset::records`] no longer holds a returned serial,
     /// that record was removed.
     pub fn take_changed(&mut self) -> BTreeMap<Serial, Option<Box<Record>>> {
-        let next = ChangedRecords::since(self.image.meta.next_serial);
-        std::mem::replace(&mut self.changed, next).all(&self.image.records).collect()
+        let next = ChangedRecords::since(self.dataset.meta.next_serial);
+        std::mem::replace(&mut self.changed, next).all(&self.dataset.records).collect()
     }
 
     /// Returns the persistent state. Cloning it is cheap, because the clone shares the records
     /// until either side changes them.
-    pub fn image(&self) -> &Image {
-        &self.image
+    pub fn dataset(&self) -> &Dataset {
+        &self.dataset
     }
 
     /// Returns the log time of the last applied entry.
     pub fn now(&self) -> Timestamp {
-        self.image.meta.now
+        self.dataset.meta.now
     }
 
     /// Returns the settings in force.
     pub fn policy(&self) -> &Policy {
-        &self.image.meta.policy
+        &self.dataset.meta.policy
     }
 
     /// Returns the current incarnation of an instance; 0 if it was never started.
     pub fn incarnation(&self, instance: InstanceId) -> Incarnation {
-        self.image.meta.instances.get(&instance).map(|known| known.incarnation).unwrap_or_default()
+        self.dataset
+            .meta
+            .instances
+            .get(&instance)
+            .map(|known| known.incarnation)
+            .unwrap_or_default()
     }
 
     /// Returns the instances whose sessions hold pending requests or protocol 2 clients, each with
     /// its current incarnation.
     pub fn instances_with_sessions(&self) -> Vec<(InstanceId, Incarnation)> {
-        let known = self.image.meta.instances.iter();
+        let known = self.dataset.meta.instances.iter();
         let holds = |id: InstanceId, incarnation: Incarnation| {
             let first = SessionId { instance: id, incarnation, connection: 0 };
             let mut later = self.index.sessions.from((first, index::LOWEST));
@@ -323,7 +328,7 @@ impl Registry {
     /// records its number. An instance's commands thus take effect exactly once and in the order in
     /// which it proposed them, so a disconnect cannot overtake its CONNECT.
     fn admit_batch(&mut self, batch: BatchId) -> Verdict {
-        let known = self.image.meta.instances.entry(batch.instance).or_default();
+        let known = self.dataset.meta.instances.entry(batch.instance).or_default();
         if batch.incarnation != known.incarnation {
             Verdict::Stale
         } else if batch.number <= known.batches_through {
@@ -350,7 +355,7 @@ impl Registry {
             Command::Connect { session, source, chain, head, tail } => {
                 self.connect(*session, *source, chain, head, tail);
             }
-            Command::Count { session } => self.send_status(*session),
+            Command::QueryStatus { session } => self.send_status(*session),
             Command::Delivered { session } => self.delivered(*session),
             Command::Disconnect { session } => self.disconnect(*session),
             Command::HalfClose { session } => self.half_close(*session),
@@ -362,25 +367,27 @@ impl Registry {
                 self.reconnect(*session, *source, id, &orphan.0);
             }
             Command::SetPolicy(policy) => self.set_policy(*policy),
-            Command::DropTerms { chain } => self.drop_terms(chain),
-            Command::SetTerms(terms) => self.set_terms(terms),
+            Command::DeleteJoinPolicy { chain } => self.drop_terms(chain),
+            Command::SetJoinPolicy(terms) => self.set_terms(terms),
             Command::SignIn(request) => self.sign_in(request, None, None),
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
             Command::Tick => {}
-            Command::Found { history } => drop(self.image.meta.history.get_or_insert(*history)),
-            Command::Raise { rules } => self.raise(*rules),
+            Command::SetHistoryId { history } => {
+                self.dataset.meta.history.get_or_insert(*history);
+            }
+            Command::UpgradeRules { rules } => self.raise(*rules),
             Command::Late(request) => self.execute_late(request),
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.set_abandoned_retention(*ms),
             Command::DropChain(chain) => self.drop_clients(chain),
             Command::Signal(signal) => self.signal(signal),
             Command::ReportPath(report) => self.report_path(*report),
-            Command::SetIssuer(seed) => drop(self.image.meta.issuer.get_or_insert(*seed)),
+            Command::SetIssuer(seed) => drop(self.dataset.meta.issuer.get_or_insert(*seed)),
             Command::SignInWithKeys(it) => self.sign_in(&it.request, Some(it.keys), None),
             Command::SignInChecked(it) => self.sign_in_checked(it),
-            Command::Order(order) => {
+            Command::BackEnd(order) => {
                 let result = self.execute_order(order);
-                self.applied.order_results.push((order.id, result));
+                self.applied.back_end_results.push((order.id, result));
             }
             Command::EndHandshake(session) => self.end_handshake(*session),
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
@@ -406,11 +413,11 @@ impl Registry {
     ) {
         let members: BTreeMap<_, _> = members.into_iter().collect();
         for (instance, store) in &members {
-            let known = self.image.meta.instances.entry(*instance).or_default();
+            let known = self.dataset.meta.instances.entry(*instance).or_default();
             known.store = known.store.or(*store);
             known.removed_by = None;
         }
-        for (instance, known) in &mut self.image.meta.instances {
+        for (instance, known) in &mut self.dataset.meta.instances {
             if !members.contains_key(instance) {
                 known.removed_by.get_or_insert(entry);
             }
@@ -419,22 +426,22 @@ impl Registry {
 
     /// Returns the record of an instance; `None` if no log entry has ever named its id.
     pub fn instance(&self, instance: InstanceId) -> Option<&Instance> {
-        self.image.meta.instances.get(&instance)
+        self.dataset.meta.instances.get(&instance)
     }
 
     /// Returns the history id, which tells apart clusters that were bootstrapped under the same
     /// cluster id. It is `None` until the first leader has chosen it.
     pub fn history(&self) -> Option<HistoryId> {
-        self.image.meta.history
+        self.dataset.meta.history
     }
 
     /// Returns the rules in force.
     pub fn rules(&self) -> Rules {
-        self.image.meta.rules
+        self.dataset.meta.rules
     }
 
     fn set_policy(&mut self, policy: Policy) {
-        if self.image.meta.policy != policy {
+        if self.dataset.meta.policy != policy {
             self.reconfigure(|meta| meta.policy = policy);
         }
     }
@@ -460,7 +467,7 @@ impl Registry {
     /// such changes are rare, so this simply rebuilds the index.
     fn reconfigure(&mut self, change: impl FnOnce(&mut Meta)) {
         self.update_removal_orders();
-        change(&mut self.image.meta);
+        change(&mut self.dataset.meta);
         self.rebuild_index();
     }
 
@@ -468,12 +475,12 @@ impl Registry {
         // The new index includes the touched records, so they must not be applied to it again.
         self.update_removal_orders();
         let sockets = std::mem::take(&mut self.index.sockets);
-        self.index = Index::build(&self.image, sockets);
+        self.index = Index::build(&self.dataset, sockets);
     }
 
     fn next_serial(&mut self) -> Serial {
-        let serial = self.image.meta.next_serial;
-        self.image.meta.next_serial = Serial(serial.0 + 1);
+        let serial = self.dataset.meta.next_serial;
+        self.dataset.meta.next_serial = Serial(serial.0 + 1);
         serial
     }
 
@@ -482,14 +489,14 @@ impl Registry {
     fn insert(&mut self, record: Record) -> Serial {
         let serial = self.next_serial();
         self.index.update(serial, None, Some(&record));
-        self.image.records.insert(serial, record);
+        self.dataset.records.insert(serial, record);
         self.touch(serial, None);
         serial
     }
 
     /// Removes a record. A client's account and attributes are removed with it.
     fn remove(&mut self, serial: Serial) -> Option<Record> {
-        let record = self.image.records.remove(serial)?;
+        let record = self.dataset.records.remove(serial)?;
         self.index.update(serial, Some(&record), None);
         self.touch(serial, Some(&record));
         if let Some(account) = self.index.accounts.of(serial) {
@@ -502,7 +509,7 @@ impl Registry {
     }
 
     fn edit(&mut self, serial: Serial, change: impl FnOnce(&mut Record)) {
-        let Some(record) = self.image.records.get_mut(serial) else { return };
+        let Some(record) = self.dataset.records.get_mut(serial) else { return };
         let old = record.clone();
         change(record);
         self.index.update(serial, Some(&old), Some(record));
@@ -520,7 +527,7 @@ impl Registry {
     /// Changes fields of a client that the index assumes to be constant, such as its sockets. The
     /// client is removed from the index and inserted again, and keeps its position.
     fn reindex_client(&mut self, serial: Serial, change: impl FnOnce(&mut Client)) {
-        let Some(record) = self.image.records.get_mut(serial) else { return };
+        let Some(record) = self.dataset.records.get_mut(serial) else { return };
         let old = record.clone();
         self.index.update(serial, Some(&old), None);
         record.client_mut().map(change);

@@ -22,7 +22,7 @@ pub struct Applied {
     pub feed: Vec<FeedEvent>,
     /// The id and the result of each [`super::BackEndCommand`]. A success holds the new version if
     /// the command wrote the state, and 0 otherwise.
-    pub order_results: Vec<(u64, Result<u64, RoomError>)>,
+    pub back_end_results: Vec<(u64, Result<u64, RoomError>)>,
     /// The id of each [`super::OperatorCommand`], and the verdict on it.
     pub operation_verdicts: Vec<(u64, super::OperationVerdict)>,
     pub(crate) room_changes: Vec<RoomChange>,

@@ -321,7 +321,7 @@ pub struct Instance {
 
 /// The persistent state of a registry. Snapshots and the image on disk hold exactly this.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Image {
+pub struct Dataset {
     /// The global state.
     pub meta: Meta,
     /// All records.

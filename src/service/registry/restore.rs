@@ -40,7 +40,7 @@ impl Registry {
     /// that continues.
     pub fn leave_history_at(&mut self, unix_ms: u64) {
         self.end_all_memberships();
-        let meta = &mut self.image.meta;
+        let meta = &mut self.dataset.meta;
         meta.next_serial = first_serial(meta.next_serial, unix_ms.saturating_mul(1000));
         meta.history = None;
         for known in meta.instances.values_mut() {
@@ -51,7 +51,7 @@ impl Registry {
 
     fn renumber_states(&mut self) {
         for serial in Vec::from_iter(self.index.rooms.by_chain.values().copied()) {
-            let room = self.image.records.get(serial).and_then(Record::room);
+            let room = self.dataset.records.get(serial).and_then(Record::room);
             if let Some(mut room) = room.filter(|it| it.state.version > 0).cloned() {
                 room.state.version = self.next_serial().0;
                 self.edit(serial, |record| *record = Record::Room(Box::new(room)));

@@ -28,7 +28,7 @@ pub struct Marks {
 
 impl Registry {
     pub(super) fn mark(&mut self) {
-        self.image.meta.marks.marks += 1;
+        self.dataset.meta.marks.marks += 1;
     }
 
     /// Applies the changed rule: each ADD_PEER is counted, and its record names the rules version
@@ -36,7 +36,7 @@ impl Registry {
     pub(super) fn mark_peer(&mut self) -> Option<Rules> {
         let rules = self.rules();
         (rules >= VERSION).then(|| {
-            self.image.meta.marks.peers += 1;
+            self.dataset.meta.marks.peers += 1;
             rules
         })
     }
@@ -66,7 +66,7 @@ mod tests {
     }
 
     fn versions(registry: &Registry) -> Vec<u8> {
-        let records = registry.image().records.iter();
+        let records = registry.dataset().records.iter();
         records.map(|(_, record)| codec::encode(record)[0]).collect()
     }
 
@@ -76,21 +76,21 @@ mod tests {
         let mark = || Command::Mark(Mark { by: InstanceId(1) });
         apply(&mut registry, mark());
         add_peer(&mut registry, 1);
-        assert_eq!(registry.image().meta.marks, Marks::default());
-        assert_eq!(codec::encode(&registry.image().meta)[0], 2);
+        assert_eq!(registry.dataset().meta.marks, Marks::default());
+        assert_eq!(codec::encode(&registry.dataset().meta)[0], 2);
         assert_eq!(versions(&registry), [2]);
 
-        apply(&mut registry, Command::Raise { rules: VERSION });
+        apply(&mut registry, Command::UpgradeRules { rules: VERSION });
         apply(&mut registry, mark());
         add_peer(&mut registry, 2);
-        assert_eq!(registry.image().meta.marks, Marks { marks: 1, peers: 1 });
-        assert_eq!(codec::encode(&registry.image().meta)[0], 16);
+        assert_eq!(registry.dataset().meta.marks, Marks { marks: 1, peers: 1 });
+        assert_eq!(codec::encode(&registry.dataset().meta)[0], 16);
         assert_eq!(versions(&registry), [2, 16], "what was there keeps its bytes");
-        for (_, record) in registry.image().records.iter() {
+        for (_, record) in registry.dataset().records.iter() {
             assert_eq!(codec::decode::<Record>(&codec::encode(record)).as_ref(), Ok(record));
         }
         // They are never lowered.
-        apply(&mut registry, Command::Raise { rules: Rules::FIRST });
+        apply(&mut registry, Command::UpgradeRules { rules: Rules::FIRST });
         assert_eq!(registry.rules(), VERSION);
     }
 }

@@ -70,7 +70,7 @@ impl DigestPoints {
         registry: &mut Registry,
     ) -> impl Iterator<Item = Serial> + use<> {
         let before = registry.take_changed();
-        self.running.follow(&before, registry.image());
+        self.running.follow(&before, registry.dataset());
         let newest = self.newest(entry, registry);
         self.recent.push_back(newest);
         if self.recent.len() > RECENT_DIGESTS {
@@ -86,7 +86,7 @@ impl DigestPoints {
 
     /// Returns the digest of `registry`, whose last applied entry is `entry`.
     pub(super) fn newest(&mut self, entry: u64, registry: &Registry) -> DigestPoint {
-        DigestPoint { entry, digest: self.running.digest(&registry.image().meta) }
+        DigestPoint { entry, digest: self.running.digest(&registry.dataset().meta) }
     }
 
     /// Returns the count and the digest of the records, without the registry's metadata.
@@ -141,10 +141,10 @@ mod tests {
             (told.len(), told[0].entry),
             (SAMPLES_MAX + RECENT_DIGESTS, 3 * SAMPLE_INTERVAL)
         );
-        let newest = DigestPoint { entry: entries, digest: digest(registry.image()) };
+        let newest = DigestPoint { entry: entries, digest: digest(registry.dataset()) };
         assert_eq!(told.last(), Some(&newest));
         assert!(told.windows(2).all(|two| two[0].entry < two[1].entry));
-        let running = RunningDigest::of(registry.image());
+        let running = RunningDigest::of(registry.dataset());
         assert_eq!(DigestPoints::new(running, &registry, Some(entries)).all().points, [newest]);
     }
 }

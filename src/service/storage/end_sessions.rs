@@ -5,7 +5,7 @@ use crate::registry::{Command, Proposal, Registry};
 
 /// Starts a new incarnation of every instance, so that no old session is waited for.
 pub(super) fn end_sessions(registry: &mut Registry) {
-    let known = registry.image().meta.instances.iter();
+    let known = registry.dataset().meta.instances.iter();
     let commands = known.map(|(instance, known)| Command::Start {
         instance: *instance,
         incarnation: known.incarnation.next(),

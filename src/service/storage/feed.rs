@@ -17,7 +17,7 @@ use crate::{
         ids::{ChainName, HistoryId},
         mutex,
     },
-    registry::{Applied, ChainScope, FeedEvent, Image, OperationVerdict, Registry, RoomError},
+    registry::{Applied, ChainScope, Dataset, FeedEvent, OperationVerdict, Registry, RoomError},
 };
 
 /// These two limits hold 30 s of events at 1,000 joins a second, assuming eight events per join and
@@ -97,7 +97,7 @@ pub struct PendingList {
 enum ListSource {
     Short(Vec<FeedEvent>),
     /// A copy of the registry, for a list that is too long to build under the registry's lock.
-    Long(Box<Image>, ChainScope),
+    Long(Box<Dataset>, ChainScope),
 }
 
 impl PendingList {
@@ -125,7 +125,7 @@ struct FeedRing {
     head: FeedPosition,
     /// A notifier for each watched scope, so that an event wakes only the readers of its chain.
     notifiers: BTreeMap<ChainScope, watch::Sender<()>>,
-    order_results: RecentResults<Result<u64, RoomError>>,
+    back_end_results: RecentResults<Result<u64, RoomError>>,
     operation_verdicts: RecentResults<OperationVerdict>,
 }
 
@@ -195,12 +195,12 @@ impl Feed {
             ring.events.push_back(((entry, ordinal), event));
         }
         ring.head = (entry + 1, 0);
-        ring.order_results.take_from(&mut outcome.order_results);
+        ring.back_end_results.take_from(&mut outcome.back_end_results);
         ring.operation_verdicts.take_from(&mut outcome.operation_verdicts);
     }
 
     pub(super) fn order_result(&self, id: u64) -> Option<Result<u64, RoomError>> {
-        mutex::lock(&self.0).order_results.get(id)
+        mutex::lock(&self.0).back_end_results.get(id)
     }
 
     pub(super) fn operation_verdict(&self, id: u64) -> Option<OperationVerdict> {
@@ -229,7 +229,7 @@ impl Feed {
                 ListSource::Short(registry.list_chain(chain))
             }
             ChainScope::One(_) | ChainScope::All => {
-                ListSource::Long(Box::new(registry.image().clone()), scope.clone())
+                ListSource::Long(Box::new(registry.dataset().clone()), scope.clone())
             }
         };
         let list = resumed.err().map(|cause| PendingList { cause, source: source() });
@@ -307,7 +307,7 @@ mod tests {
 
     fn founded(history: u128) -> Registry {
         let (mut registry, history) = (Registry::default(), HistoryId(history));
-        let commands = vec![Command::Found { history }];
+        let commands = vec![Command::SetHistoryId { history }];
         registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });
         registry
     }

@@ -23,7 +23,7 @@ use crate::registry::Command;
 use crate::{
     base::{clock, ids::Timestamp, limits::HISTORY_EVENTS, mutex},
     registry::{
-        ChainScope, EventLog, Image, OperationVerdict, Registry, RegistryAndLog, RoomError,
+        ChainScope, Dataset, EventLog, OperationVerdict, Registry, RegistryAndLog, RoomError,
     },
     storage::raft_types::SnapshotMeta,
 };
@@ -55,7 +55,7 @@ impl Replica {
 
     /// Takes the changes that the image writer has not yet collected.
     pub(super) fn take_dirty(&mut self) -> Option<ImageChanges> {
-        self.unsaved.as_mut()?.take(self.registry.image(), &self.at, self.points.tally())
+        self.unsaved.as_mut()?.take(self.registry.dataset(), &self.at, self.points.tally())
     }
 }
 
@@ -93,9 +93,9 @@ impl RegistryView {
 
     /// Returns the index of the last applied entry, and a cheap copy-on-write clone of the
     /// registry.
-    pub fn image(&self) -> (u64, Image) {
+    pub fn dataset(&self) -> (u64, Dataset) {
         let replica = mutex::lock(&self.replica);
-        (index_of(&replica.at), replica.registry.image().clone())
+        (index_of(&replica.at), replica.registry.dataset().clone())
     }
 
     /// Writes the snapshot that Raft's next build will use, if the result is still held by then. A
@@ -103,7 +103,7 @@ impl RegistryView {
     pub(crate) async fn prepare_snapshot(&self) -> Result<Arc<PreparedSnapshot>, BackupFault> {
         let (at, image) = {
             let replica = mutex::lock(&self.replica);
-            (replica.at.clone(), replica.registry.image().clone())
+            (replica.at.clone(), replica.registry.dataset().clone())
         };
         self.snapshots.prepare(at, image).await
     }

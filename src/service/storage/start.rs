@@ -209,7 +209,7 @@ fn choose(
         Some(file) => (file.restore()?, file.meta().clone()),
         None => (Registry::default(), SnapshotMeta::default()),
     };
-    let digest = RunningDigest::of(registry.image());
+    let digest = RunningDigest::of(registry.dataset());
     Ok(Chosen { registry, at, digest, image: None })
 }
 

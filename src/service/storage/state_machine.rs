@@ -45,7 +45,7 @@ use crate::{
         log, mutex,
         runtime::spawn_blocking,
     },
-    registry::{Applied, Command, Image, Registry, Rules, Verdict},
+    registry::{Applied, Command, Dataset, Registry, Rules, Verdict},
     storage::raft_types::{Entry, LogId, Membership, SnapshotMeta, TypeConfig},
     telemetry::metrics::Metrics,
 };
@@ -246,7 +246,7 @@ impl StateMachine {
         snapshots.wait().await;
         let adopt = move || {
             let registry = snapshots.adopt(&received)?;
-            let digest = RunningDigest::of(registry.image());
+            let digest = RunningDigest::of(registry.dataset());
             Ok::<_, StorageError>(Replica::new(registry, received.meta().clone(), digest))
         };
         let adopted = spawn_blocking(adopt).await?;
@@ -307,7 +307,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
         let replica = mutex::lock(&self.replica);
         SnapshotBuilder {
-            image: replica.registry.image().clone(),
+            image: replica.registry.dataset().clone(),
             at: replica.at.clone(),
             snapshots: self.snapshots.clone(),
             metrics: self.options.metrics.clone(),
@@ -333,7 +333,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 /// A copy of the registry, which is written to a snapshot while raft keeps applying entries.
 #[derive(Debug)]
 pub struct SnapshotBuilder {
-    image: Image,
+    image: Dataset,
     at: SnapshotMeta,
     snapshots: SnapshotDir,
     metrics: Metrics,
@@ -371,7 +371,11 @@ fn check_rules(rules: Rules, newest: Rules) -> Result<(), Newer> {
 pub(super) fn check_entry(entry: &Entry, newest: Rules) -> Result<(), Newer> {
     let EntryPayload::Normal(proposal) = &entry.payload else { return Ok(()) };
     proposal.commands.iter().try_for_each(|command| {
-        if let Command::Raise { rules } = command { check_rules(*rules, newest) } else { Ok(()) }
+        if let Command::UpgradeRules { rules } = command {
+            check_rules(*rules, newest)
+        } else {
+            Ok(())
+        }
     })
 }
 

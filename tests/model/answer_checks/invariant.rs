@@ -234,7 +234,7 @@ mod tests {
             let (mut told, seen) = (Told::default(), tick(&applied, &policy));
             let key = (RepairId("a".into()), socket, source);
             told.answers.insert(key.clone(), (partner, Timestamp(0)));
-            let raise = Command::Raise { rules: Rules(rules) };
+            let raise = Command::UpgradeRules { rules: Rules(rules) };
             told.see(Seen { command: &raise, known: &[removed], ..seen }).unwrap();
             assert!(told.invariant_i4_retry(seen, SESSION, &key).is_err());
             told.see(seen).unwrap();
@@ -256,7 +256,8 @@ mod tests {
             told.answers.insert(key.clone(), (partner, Timestamp(0)));
             told.clock = 1;
             told.facts.insert(me.clone(), Fact { partner, at: 1, by_id: false });
-            told.see(Seen { command: &Command::Raise { rules: Rules(rules) }, ..seen }).unwrap();
+            told.see(Seen { command: &Command::UpgradeRules { rules: Rules(rules) }, ..seen })
+                .unwrap();
             assert_eq!(told.in_force(&me), !ends, "{rules} {partner}");
             assert_eq!(told.invariant_i4_retry(seen, SESSION, &key).is_ok(), ends);
         }

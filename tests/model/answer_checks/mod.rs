@@ -144,7 +144,7 @@ impl Told {
         }
         self.new_policy |= matches!(seen.command, Command::SetPolicy(_));
         self.deletes_answers |=
-            matches!(seen.command, Command::Raise { rules } if *rules >= Rules(13));
+            matches!(seen.command, Command::UpgradeRules { rules } if *rules >= Rules(13));
         // This runs before and after the step's answers, because a removal may precede or follow
         // them.
         self.delete_answers(seen);
@@ -258,7 +258,7 @@ impl Told {
             Command::SignIn(request) => self.gone = self.signed_in(seen, request),
             Command::SignInWithKeys(it) => self.gone = self.signed_in(seen, &it.request),
             Command::Leave { .. } | Command::Lose { .. } => self.invalidate_v2_links(),
-            Command::Raise { rules } if *rules >= Rules::V14 => self.separate_kinds(),
+            Command::UpgradeRules { rules } if *rules >= Rules::V14 => self.separate_kinds(),
             Command::AcceptProbes(_)
             | Command::DropChain(_)
             | Command::Late(_)
@@ -269,17 +269,17 @@ impl Told {
             | Command::SetAbandonedRetention(_)
             | Command::AddPeer { .. }
             | Command::AskIp { .. }
-            | Command::Count { .. }
+            | Command::QueryStatus { .. }
             | Command::Delivered { .. }
             | Command::Disconnect { .. }
             | Command::HalfClose { .. }
-            | Command::DropTerms { .. }
+            | Command::DeleteJoinPolicy { .. }
             | Command::SetIssuer(_)
             | Command::SetPolicy(_)
-            | Command::SetTerms(_)
+            | Command::SetJoinPolicy(_)
             | Command::Start { .. }
-            | Command::Found { .. }
-            | Command::Raise { .. }
+            | Command::SetHistoryId { .. }
+            | Command::UpgradeRules { .. }
             | Command::EndHandshake(_)
             | Command::Farewell(_)
             | Command::MarkPage(_)
@@ -287,7 +287,7 @@ impl Told {
             | Command::TurnedAway(_)
             | Command::Unresponsive(_)
             | Command::Tick => {}
-            Command::SignInChecked(_) | Command::Expel(_) | Command::Order(_) => {
+            Command::SignInChecked(_) | Command::Expel(_) | Command::BackEnd(_) => {
                 return Err("tokens and removals have a model of their own".to_owned());
             }
             #[cfg(feature = "test-rules")]

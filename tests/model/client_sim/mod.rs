@@ -41,7 +41,7 @@ impl Service for Registry {
             return Vec::new();
         }
         let is_cut = |serial| self.cut_of(serial).is_some();
-        let records = self.image().records.iter().filter(|(serial, _)| is_cut(*serial));
+        let records = self.dataset().records.iter().filter(|(serial, _)| is_cut(*serial));
         records.filter_map(|(_, it)| Record::client(it)).map(|it| it.head.0.endpoint()).collect()
     }
 }
@@ -104,7 +104,7 @@ pub(crate) fn run_scenario(
         log: Vec::new(),
         failure: None,
     };
-    world.apply(Command::Raise { rules });
+    world.apply(Command::UpgradeRules { rules });
     while world.now < END_MS && world.failure.is_none() {
         world.step();
     }

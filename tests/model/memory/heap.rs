@@ -99,7 +99,7 @@ fn the_largest_repair_requests_and_emnet_entries_stay_within_the_documented_budg
     let (driver, heap) = heap_of(Payload::Plain, |driver| drop(driver.apply(callers)));
     let registry = &driver.registry;
     assert_eq!(registry.totals().repairs_pending, COUNT);
-    assert_eq!(registry.image().records.len() as u64, 2 * COUNT);
+    assert_eq!(registry.dataset().records.len() as u64, 2 * COUNT);
     assert_within_budget("repairs_max", heap / COUNT);
 
     let peers = (0..COUNT).map(|number| {

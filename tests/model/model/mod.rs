@@ -389,9 +389,9 @@ impl Model {
                 }
             }
             Command::Start { instance, incarnation } => self.start(*instance, *incarnation),
-            Command::SetTerms(terms) => _ = self.set_terms(terms),
-            Command::DropTerms { chain } => drop(self.terms.remove(chain)),
-            Command::Raise { rules } => self.raise(*rules),
+            Command::SetJoinPolicy(terms) => _ = self.set_terms(terms),
+            Command::DeleteJoinPolicy { chain } => drop(self.terms.remove(chain)),
+            Command::UpgradeRules { rules } => self.raise(*rules),
             Command::Late(late) => self.late(late),
             Command::AcceptProbes(session) => self.accept_probes(*session),
             Command::SetAbandonedRetention(ms) => self.abandoned_ms = Some(*ms),
@@ -403,14 +403,14 @@ impl Model {
             Command::Unresponsive(instance) => self.excuse_probed_at(*instance),
             Command::ReportPath(report) => self.report_path(*report),
             Command::Signal(signal) => self.signal(signal),
-            Command::Count { .. }
-            | Command::Found { .. }
+            Command::QueryStatus { .. }
+            | Command::SetHistoryId { .. }
             | Command::SetIssuer(_)
             | Command::Tick => {}
             Command::SignInChecked(_)
             | Command::Room(_)
             | Command::Expel(_)
-            | Command::Order(_)
+            | Command::BackEnd(_)
             | Command::Farewell(_)
             | Command::MarkPage(_) => {
                 unreachable!("rooms have a model of their own")

@@ -166,7 +166,7 @@ impl Model {
 /// Returns the registry's state in comparable form.
 pub(crate) fn view_of(registry: &Registry) -> View {
     let mut view = View { totals: registry.totals(), ..View::default() };
-    let records = || registry.image().records.iter().map(|(_, record)| record);
+    let records = || registry.dataset().records.iter().map(|(_, record)| record);
     let chains: BTreeSet<_> =
         records().filter_map(Record::client).map(|client| client.chain.clone()).collect();
     let all = |run: Vec<Serial>| -> Vec<ClientView> {
@@ -253,7 +253,7 @@ fn ask_of(registry: &Registry, ask: &registry::PendingRequest) -> AskView {
     let socket = |at| match at {
         PendingRef::Side(serial, part) => registry.client(serial)?.socket(part).endpoint().into(),
         PendingRef::Caller(serial) => {
-            let caller = registry.image().records.get(serial)?.caller()?;
+            let caller = registry.dataset().records.get(serial)?.caller()?;
             Some(caller.socket.endpoint())
         }
     };

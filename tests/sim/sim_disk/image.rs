@@ -8,7 +8,7 @@ use std::{
 };
 
 use emnetchain_service::{
-    registry::{Image, Record, Registry, Table},
+    registry::{Dataset, Record, Registry, Table},
     storage::{
         ClusterId, FoundImage, ImagePage, ImageStore, Intact, OpenImage, RunningDigest, Stamp,
         StorageError, fault::DiskFault,
@@ -105,9 +105,9 @@ impl ImageStore for Store {
                 "it holds no stamp: never finished, or lost".to_owned(),
             ));
         };
-        let image = Image { meta, records: records.clone() };
+        let image = Dataset { meta, records: records.clone() };
         assert_eq!(RunningDigest::of(&image).tally(), tally, "a record was not written");
-        let registry = Registry::from_image(image).expect("a whole registry was written");
+        let registry = Registry::from_dataset(image).expect("a whole registry was written");
         let image = Box::new(Open { store: self.clone(), records });
         Ok(FoundImage::Intact(Box::new(Intact { image, at, registry, tally })))
     }

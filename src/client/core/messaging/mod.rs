@@ -353,14 +353,14 @@ impl Messaging {
     }
 
     /// Returns the number of end-to-end messages accepted so far. A flush passes this number to
-    /// [`Self::try_flush_multicast`], so that it does not wait for later messages.
-    pub(super) fn multicast_mark(&self) -> u64 {
+    /// [`Self::try_flush_end_to_end`], so that it does not wait for later messages.
+    pub(super) fn end_to_end_mark(&self) -> u64 {
         self.reliable.sending.accepted()
     }
 
     /// Returns whether the first `mark` end-to-end messages have all been delivered, or counted as
     /// failed in [`Self::take_losses`].
-    pub(super) fn try_flush_multicast(&mut self, mark: u64) -> bool {
+    pub(super) fn try_flush_end_to_end(&mut self, mark: u64) -> bool {
         self.reliable.sending.try_flush(&mut self.reliable.transport, mark)
     }
 

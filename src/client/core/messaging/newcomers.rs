@@ -12,7 +12,7 @@ use super::clock::LocalTime;
 use crate::{
     base::{clock::Instant, departure::DepartureReason, ids::MemberId},
     client::{core::bound::TableBound, members::Departure, node_event::NodeEvent},
-    wire::multicast::MessageLogId,
+    wire::delivery::MessageLogId,
 };
 
 /// How long a sender's messages wait for its `Joined`. In a large room, the service itself takes up

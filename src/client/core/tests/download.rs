@@ -66,7 +66,7 @@ impl DownloadRoom {
     }
 
     fn flush(&mut self) -> (Duration, LossTally) {
-        let mut flush = RecipientFlush::new(self.to, self.area.nodes[0].multicast_mark());
+        let mut flush = RecipientFlush::new(self.to, self.area.nodes[0].end_to_end_mark());
         let time = self.wait(|it| it.area.nodes[0].try_flush_to(&mut flush));
         (time, self.area.nodes[0].take_recipient_losses().take(self.to))
     }

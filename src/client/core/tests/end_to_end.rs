@@ -41,7 +41,7 @@ impl Traffic {
     fn time_flushes(&mut self) {
         while let Some(&sent_at) = self.sent_at.get(self.flushed) {
             self.longest_flush = self.longest_flush.max(self.area.now - sent_at);
-            if !self.area.nodes[self.senders[0]].try_flush_multicast(self.flushed as u64 + 1) {
+            if !self.area.nodes[self.senders[0]].try_flush_end_to_end(self.flushed as u64 + 1) {
                 break;
             }
             self.flushed += 1;
@@ -53,7 +53,7 @@ impl Traffic {
         let (count, seed) = (self.sent_at.len(), self.seed);
         for sender in self.senders.clone() {
             let deadline = self.area.now + Duration::from_secs(60);
-            while !self.area.nodes[sender].try_flush_multicast(count as u64) {
+            while !self.area.nodes[sender].try_flush_end_to_end(count as u64) {
                 assert!(self.area.now < deadline, "seed {seed}: node {sender} never flushes");
                 self.area.tick();
                 self.time_flushes();
@@ -164,10 +164,10 @@ fn a_flush_asks_at_once_about_an_absent_addressee() {
     area.give(0, reliable(to, Vec::new(), area.now));
     area.pass(Duration::from_millis(500));
     let now = area.now;
-    assert!(!area.nodes[0].try_flush_multicast(1));
+    assert!(!area.nodes[0].try_flush_end_to_end(1));
     assert!(area.nodes[0].poll_timeout() <= now);
     area.give(0, Input::Timeout);
     area.pass(Duration::from_millis(1)); // for the question and its answer
-    assert!(area.nodes[0].try_flush_multicast(1));
+    assert!(area.nodes[0].try_flush_end_to_end(1));
     assert_eq!(area.nodes[0].take_losses().not_confirmed, 1);
 }

@@ -104,10 +104,10 @@ fn reliable_messages_and_their_flush_wait_for_the_senders_joined() {
     area.give(MIDDLE, reliable(None, "other".into(), area.now));
     area.pass(SECOND / 4);
     assert_eq!(heard(&area), ["other"]);
-    assert!(!area.nodes[NEWCOMER].try_flush_multicast(3));
+    assert!(!area.nodes[NEWCOMER].try_flush_end_to_end(3));
     area.pass(SECOND / 2);
     assert_eq!(heard(&area), ["other", "joined", "first", "second", "third"]);
-    assert!(area.nodes[NEWCOMER].try_flush_multicast(3));
+    assert!(area.nodes[NEWCOMER].try_flush_end_to_end(3));
 }
 
 #[test]

@@ -32,8 +32,8 @@ fn send_in_outage(area: &mut Testbed, [from, to]: [usize; 2]) -> LossTally {
     area.internet.kill_service(u64::MAX);
     area.give(from, reliable(Some(area.id(to)), text(from, to, "reliable"), area.now));
     let time = area.wait_until("the flush ends", |area| {
-        let mark = area.nodes[from].multicast_mark();
-        area.nodes[from].try_flush_multicast(mark)
+        let mark = area.nodes[from].end_to_end_mark();
+        area.nodes[from].try_flush_end_to_end(mark)
     });
     let losses = area.nodes[from].take_losses();
     let has_arrived = area.heard(to).contains(&text(from, to, "reliable"));
@@ -77,7 +77,7 @@ fn exchange_in_room_of_16(has_direct_links: bool) {
             assert!(!payload.windows(7).any(|it| it == b"private"));
             envelopes += 1;
         }
-        area.nodes.iter_mut().all(|node| node.try_flush_multicast(1))
+        area.nodes.iter_mut().all(|node| node.try_flush_end_to_end(1))
     });
     assert!(time < 2 * SECOND && envelopes > 0, "{time:?}");
     for to in 0..MEMBERS {

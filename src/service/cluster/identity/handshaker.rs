@@ -435,7 +435,8 @@ impl Handshaker {
                 self.fence(FenceReason::Lost { me, by, recorded: None });
             }
             // No store is recorded, so this instance was added after the bootstrap. A founding
-            // member must write the bootstrap entry before its gate opens; see `membership::bootstrap`.
+            // member must write the bootstrap entry before its gate opens; see
+            // `membership::bootstrap`.
             Known::Named { store: None, .. } if self.is_empty() => {
                 if !self.0.gate.is_open() {
                     log::info!(peer = by.0, "the cluster knows this instance; joining it");

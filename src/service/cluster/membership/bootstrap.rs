@@ -14,19 +14,19 @@
 //!
 //! A missing member is waited for and reported. The operator can start it, or start the other
 //! members with a shorter list and add it later. Once there is a leader, the cluster gets a random
-//! history id ([`Command::Found`](crate::registry::Command::Found)), so two clusters never share an
-//! id, even with equal lists.
+//! history id ([`Command::SetHistoryId`](crate::registry::Command::SetHistoryId)), so two clusters
+//! never share an id, even with equal lists.
 //!
 //! # Joining
 //!
 //! An instance whose id no entry names waits until an operator adds it. If the membership names its
-//! id without a store, the leader is expecting it: the [handshake](crate::cluster::handshake) opens
+//! id without a store, the leader is expecting it: the [handshake](crate::cluster::identity) opens
 //! the gate, and the leader replicates the log.
 //!
 //! An instance that the bootstrap entry names copies that entry first. A leader's first request
 //! syncs the vote before the entries, so a power cut in between would leave a vote and no log: the
-//! instance could not vote ([`gate`](crate::cluster::identity::gate)), and could no longer write the
-//! bootstrap entry either.
+//! instance could not vote ([`gate`](crate::cluster::identity::gate)), and could no longer write
+//! the bootstrap entry either.
 //!
 //! If the id belongs to another store, or has served clients before, the instance has lost its
 //! disk. It exits, and needs a new id.

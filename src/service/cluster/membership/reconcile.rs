@@ -62,7 +62,7 @@ impl Cluster {
         if is_new {
             // Every member may propose an id; the first in the log wins.
             let history = HistoryId(Runtime::thread_rng().random());
-            self.write_with_retry(Command::Found { history }).await?;
+            self.write_with_retry(Command::SetHistoryId { history }).await?;
         }
         self.handshaker.settled();
         if self.view().read(|registry| registry.issuer().is_none()) {
@@ -86,7 +86,7 @@ impl Cluster {
         }
         let (from, rules) = (self.view().read(Registry::rules), OLDEST_SERVED);
         if from < rules {
-            let written = self.write_with_retry(Command::Raise { rules }).await?;
+            let written = self.write_with_retry(Command::UpgradeRules { rules }).await?;
             self.wait_applied(written.index).await?;
             // A new cluster passes through here too, but has nothing to report.
             if self.view().read(|registry| registry.history().is_some()) {

@@ -290,7 +290,7 @@ impl Upgrades {
     }
 
     async fn write(&self, rules: Rules) -> Result<(), WriteError> {
-        self.0.writer.write(None, vec![Command::Raise { rules }]).await.map(drop)
+        self.0.writer.write(None, vec![Command::UpgradeRules { rules }]).await.map(drop)
     }
 }
 

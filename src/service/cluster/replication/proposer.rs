@@ -387,7 +387,7 @@ mod tests {
         proposing.await.unwrap().unwrap();
         let registry = registry.lock().unwrap();
         assert_eq!(registry.totals().peers, 1000, "each command took effect once");
-        let serials: Vec<_> = registry.image().records.iter().collect();
+        let serials: Vec<_> = registry.dataset().records.iter().collect();
         assert!(serials.windows(2).all(|pair| pair[0].0 < pair[1].0));
         *writes.lock().unwrap()
     }
@@ -450,7 +450,7 @@ mod tests {
             let order = BackEndCommand::new(ChainName::default(), 1, order);
             let action = MemberAction::SetState { epoch: 1, version: 1, data };
             let request = MemberCommand::new(session, 1, action);
-            for command in [Command::Room(Box::new(request)), Command::Order(Box::new(order))] {
+            for command in [Command::Room(Box::new(request)), Command::BackEnd(Box::new(order))] {
                 let batch = Vec::from_iter((0..128).map(|_| command.clone().into()));
                 assert_eq!(fitting(&batch), expected, "{size}");
             }

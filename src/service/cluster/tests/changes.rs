@@ -379,7 +379,7 @@ async fn the_leader_raises_the_rules_when_told_to_or_when_all_have_known_them_fo
         let made = Upgrades::new(raft, network, greeter, writer.clone(), view, raise_after);
         (made, writer)
     };
-    let raise = Command::Raise { rules: newest };
+    let raise = Command::UpgradeRules { rules: newest };
     let (told, written) = upgrades(&three[0], Duration::from_secs(3600));
     let text = told.raise().await.unwrap();
     let (now, before) = (newest.0, Rules::NEWEST.0);

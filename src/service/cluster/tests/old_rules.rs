@@ -20,8 +20,10 @@ async fn cluster_at(in_force: Rules, wires: &Wires, ids: &[u64]) -> Vec<Instance
     for id in ids {
         all.push(Instance::start(wires, of_release(Rules::V13, Given::with(*id, ids))).await);
     }
-    let commands =
-        vec![Command::Raise { rules: in_force }, Command::Found { history: HistoryId(7) }];
+    let commands = vec![
+        Command::UpgradeRules { rules: in_force },
+        Command::SetHistoryId { history: HistoryId(7) },
+    ];
     all[leader(&all).await].write(commands).await;
     until("all have applied it", || all.iter().all(|it| rules(it) == in_force)).await;
     lead(&all, 1).await;

@@ -20,7 +20,11 @@ async fn with_proposer(wires: &Wires) -> (Vec<Instance>, mpsc::Sender<Queued>) {
 
 fn first_write(id: u64) -> Command {
     let action = BackEndAction::SetState { version: 0, data: StateBytes::default() };
-    Command::Order(Box::new(BackEndCommand::new(ChainName(format!("room{id}").into()), id, action)))
+    Command::BackEnd(Box::new(BackEndCommand::new(
+        ChainName(format!("room{id}").into()),
+        id,
+        action,
+    )))
 }
 
 #[tokio::test(start_paused = true)]

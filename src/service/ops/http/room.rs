@@ -334,7 +334,7 @@ impl HttpSources {
 
     async fn order(&self, chain: &ChainName, action: BackEndAction) -> Result<u64, ApiError> {
         let (view, id) = (self.ready_replica()?, runtime::random().map_err(unavailable)? as u64);
-        let command = Command::Order(Box::new(BackEndCommand::new(chain.clone(), id, action)));
+        let command = Command::BackEnd(Box::new(BackEndCommand::new(chain.clone(), id, action)));
         self.backend.order(command).await.map_err(|error| command_failure(&error))?;
         // A snapshot may have taken the place of its entry.
         let result = view.order_result(id).ok_or_else(|| refusal(RoomError::Unconfirmed))?;

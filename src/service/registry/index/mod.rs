@@ -23,7 +23,7 @@ use std::{
 };
 
 use super::{
-    ChainKey, ChainTotals, Image, PendingRef, Record, Section, Serial,
+    ChainKey, ChainTotals, Dataset, PendingRef, Record, Section, Serial,
     account::Accounts,
     collections::sorted::SortedSet,
     index::{
@@ -109,13 +109,13 @@ pub(super) struct Index {
 }
 
 impl Index {
-    /// Builds the index of `image`, with `sockets` as its socket index. All waiting sockets are
+    /// Builds the index of `dataset`, with `sockets` as its socket index. All waiting sockets are
     /// left unsettled, so the caller must settle the registry. That reopens their windows and
     /// changes nothing else.
-    pub(super) fn build(image: &Image, sockets: Sockets) -> Self {
+    pub(super) fn build(dataset: &Dataset, sockets: Sockets) -> Self {
         let mut index = Self { sockets, ..Self::default() };
         let mut runs = Vec::new();
-        for (serial, record) in image.records.iter() {
+        for (serial, record) in dataset.records.iter() {
             // Add each section on its own first. They are joined into runs below, when all of them
             // exist.
             if let Record::Section(section) = record {
@@ -124,7 +124,7 @@ impl Index {
                 runs.push((serial, alone, section));
             } else {
                 index.update_all_but_sockets(serial, None, Some(record));
-                index.update_removal_orders(serial, None, Some(record), &image.meta);
+                index.update_removal_orders(serial, None, Some(record), &dataset.meta);
                 index.unsettled.clear();
             }
         }
@@ -136,7 +136,7 @@ impl Index {
         index.rank_changed();
         index.unsettled_offers.clear();
         index.accounts.mark_published();
-        // The image was settled when it was saved. Only the windows are missing, because they are
+        // The dataset was settled when it was saved. Only the windows are missing, because they are
         // not stored.
         index.unsettled_requests = index.waiting.iter().map(|(_, at)| *at).collect();
         for (key, chain) in index.chains.iter() {

@@ -48,8 +48,8 @@ impl ChangedRecords {
 impl Registry {
     /// Notes that a record has changed. `before` is its previous value, or `None` if it is new.
     pub(in crate::registry) fn touch(&mut self, serial: Serial, before: Option<&Record>) {
-        let record = self.image.records.get(serial);
-        let deadline = record.and_then(|record| deadline_of(serial, record, &self.image.meta));
+        let record = self.dataset.records.get(serial);
+        let deadline = record.and_then(|record| deadline_of(serial, record, &self.dataset.meta));
         self.earliest_touched_deadline = deadline
             .map_or(self.earliest_touched_deadline, |(at, _)| {
                 self.earliest_touched_deadline.min(at)
@@ -61,11 +61,11 @@ impl Registry {
 
     /// Brings the expiry and eviction orders up to date with all touched records.
     pub(in crate::registry) fn update_removal_orders(&mut self) {
-        let records = &self.image.records;
-        let next = ChangedRecords::since(self.image.meta.next_serial);
+        let records = &self.dataset.records;
+        let next = ChangedRecords::since(self.dataset.meta.next_serial);
         for (serial, before) in std::mem::replace(&mut self.touched, next).all(records) {
             let now = records.get(serial);
-            self.index.update_removal_orders(serial, before.as_deref(), now, &self.image.meta);
+            self.index.update_removal_orders(serial, before.as_deref(), now, &self.dataset.meta);
             if let Some(before) = before {
                 self.changed.keep(serial, &before);
             }
@@ -85,7 +85,7 @@ impl Registry {
 
     /// Returns an upper bound for the number of entries that the quotas have not counted yet.
     pub(in crate::registry) fn uncounted_entries_max(&self) -> u64 {
-        let new = self.image.meta.next_serial.0 - self.touched.new.0;
+        let new = self.dataset.meta.next_serial.0 - self.touched.new.0;
         new + self.touched.before.len() as u64
     }
 }

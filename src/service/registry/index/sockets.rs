@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use crate::{
     base::ids::{Endpoint, Part},
-    registry::{Client, Image, Serial, collections::sorted::SortedSet},
+    registry::{Client, Dataset, Serial, collections::sorted::SortedSet},
 };
 
 /// Maps each socket to its client. The value packs the client's serial with a lowest bit that is 1
@@ -18,9 +18,9 @@ pub(in crate::registry) struct Sockets {
 }
 
 impl Sockets {
-    /// Builds the map for all clients of an image.
-    pub(in crate::registry) fn of(image: &Image) -> Self {
-        let records = image.records.iter();
+    /// Builds the map for all clients of a dataset.
+    pub(in crate::registry) fn of(dataset: &Dataset) -> Self {
+        let records = dataset.records.iter();
         let sockets =
             records.filter_map(|(serial, record)| Some(sockets_of(serial, record.client()?)));
         sockets.flatten().collect()

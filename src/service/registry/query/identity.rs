@@ -19,7 +19,7 @@ impl Account {
 impl Registry {
     /// Returns the seed of the cluster's key for certificates, if it has been set.
     pub(crate) fn issuer(&self) -> Option<IssuerSeed> {
-        self.image.meta.issuer
+        self.dataset.meta.issuer
     }
 
     /// Returns the keys of a client of the asker's chain, present or absent.
@@ -27,7 +27,7 @@ impl Registry {
         match self.account_of(node).filter(|account| account.chain == asker.chain) {
             Some(Account { keys: Some(bound), .. }) => KeyBinding::Bound(bound.keys),
             Some(Account { keys: None, .. }) => KeyBinding::Keyless,
-            None if node < self.image.meta.next_serial => KeyBinding::Gone,
+            None if node < self.dataset.meta.next_serial => KeyBinding::Gone,
             None => KeyBinding::Unassigned,
         }
     }

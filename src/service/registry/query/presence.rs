@@ -89,7 +89,7 @@ impl Registry {
     /// itself is not stored. A report is better evidence than the end of the session, which may
     /// come a minute later.
     fn membership_end(&self, serial: Serial, client: &Client) -> Timestamp {
-        let recovery_end = self.image.meta.recovery_until.unwrap_or_default();
+        let recovery_end = self.dataset.meta.recovery_until.unwrap_or_default();
         let extension_ms = self.recovery_extension_ms();
         let recovery_ms = self.policy().grace_ms().saturating_add(extension_ms);
         let reaches_recovery = |time: Timestamp| time.plus_ms(recovery_ms) >= recovery_end;

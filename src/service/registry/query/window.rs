@@ -192,7 +192,7 @@ impl Registry {
 
     /// Returns a client by its serial.
     pub fn client(&self, serial: Serial) -> Option<&Client> {
-        self.image.records.get(serial)?.client()
+        self.dataset.records.get(serial)?.client()
     }
 
     /// Returns the neighbour in its run that a client's socket faces.
@@ -227,7 +227,7 @@ impl Registry {
     pub fn callers(&self, socket: Endpoint) -> Vec<&Caller> {
         let waits = self.index.callers.from((socket, Serial(0)));
         let waits = waits.take_while(|(of, _)| *of == socket);
-        let records = waits.filter_map(|(_, serial)| self.image.records.get(serial));
+        let records = waits.filter_map(|(_, serial)| self.dataset.records.get(serial));
         records.filter_map(Record::caller).collect()
     }
 }

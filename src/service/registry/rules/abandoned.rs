@@ -34,7 +34,7 @@ impl Client {
 impl Registry {
     /// Returns how long abandoned clients are kept, in milliseconds of log time; 0 means for ever.
     pub fn abandoned_retention_ms(&self) -> u64 {
-        self.image.meta.abandoned_retention_ms()
+        self.dataset.meta.abandoned_retention_ms()
     }
 
     /// Returns the number of abandoned clients, over all chains.
@@ -101,7 +101,7 @@ impl Registry {
     /// Marks the clients that were abandoned under older rules. Their retention starts now, so an
     /// upgrade removes nothing at once.
     pub(in crate::registry) fn mark_all_abandoned(&mut self) {
-        let clients = self.image.records.iter().filter_map(|(_, record)| {
+        let clients = self.dataset.records.iter().filter_map(|(_, record)| {
             if let Record::Account(account) = record { Some(account.client) } else { None }
         });
         let abandoned: Vec<_> = clients.filter(|it| self.should_be_abandoned(*it)).collect();

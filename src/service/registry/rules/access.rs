@@ -134,7 +134,7 @@ impl Registry {
         let clients =
             self.index.chains.of_nodes(chain).into_iter().flat_map(|known| known.clients.iter());
         self.rules().awaits_members_of_closed_rooms()
-            && self.image.meta.recovery_until.is_some_and(is_recent)
+            && self.dataset.meta.recovery_until.is_some_and(is_recent)
             && clients.enumerate().any(|(step, client)| {
                 step == PRESENCE_WALK_MAX || self.client(client).is_some_and(is_awaited)
             })

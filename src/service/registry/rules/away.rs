@@ -38,7 +38,7 @@ impl Registry {
     /// running and still backing off from the failed service, so it stays away until the recovery
     /// ends.
     pub(super) fn time_out_away_member(&mut self, client: Serial) {
-        match self.image.meta.recovery_until.filter(|end| self.now() < *end) {
+        match self.dataset.meta.recovery_until.filter(|end| self.now() < *end) {
             Some(end) => self.keep_away_until(client, end),
             None => self.end_membership(client, DepartureReason::Silent),
         }

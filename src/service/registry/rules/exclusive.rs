@@ -45,7 +45,7 @@ impl Registry {
         chain: &ChainName,
     ) -> impl Iterator<Item = &ReplacedNode> + use<'_> {
         self.index.rooms.replaced_in(chain).rev().take(REMOVALS_MAX).filter_map(|serial| {
-            let record = self.image.records.get(serial)?;
+            let record = self.dataset.records.get(serial)?;
             if let Record::Replaced(node) = record { Some(&**node) } else { None }
         })
     }

@@ -16,7 +16,7 @@ use crate::{
 impl Registry {
     /// Returns what the farewells of a room have named; `None` if there has been none.
     pub fn farewells_of(&self, chain: &ChainName) -> Option<&RoomFarewells> {
-        let record = self.image.records.get(*self.index.farewells.get(chain)?)?;
+        let record = self.dataset.records.get(*self.index.farewells.get(chain)?)?;
         if let Record::Farewells(farewells) = record { Some(farewells) } else { None }
     }
 

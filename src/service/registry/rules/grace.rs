@@ -49,9 +49,9 @@ impl Registry {
             return;
         }
         let end = self.grace_end();
-        self.image.meta.recovery_until = Some(end);
+        self.dataset.meta.recovery_until = Some(end);
         if self.rules() >= Rules::V9 {
-            self.image.meta.recovery = Some(RecoveryProgress { began: self.now(), returned: 0 });
+            self.dataset.meta.recovery = Some(RecoveryProgress { began: self.now(), returned: 0 });
         }
         for client in self.index.accounts.probed().collect::<Vec<_>>() {
             self.excuse(client, end);
@@ -60,7 +60,7 @@ impl Registry {
 
     /// Returns whether the service has been failing or recovering at some time after `since`.
     pub(in crate::registry) fn was_disrupted_since(&self, since: Timestamp) -> bool {
-        self.image.meta.recovery_until.is_some_and(|until| since < until)
+        self.dataset.meta.recovery_until.is_some_and(|until| since < until)
     }
 
     pub(in crate::registry) fn excused_until(&self, client: Serial) -> Option<Timestamp> {
@@ -93,7 +93,7 @@ impl Registry {
     /// Gives a client time to answer the probe that it is about to get.
     pub(in crate::registry) fn excuse_probed(&mut self, client: Serial) {
         let end = self.now().plus_ms(self.policy().gather_ms / ABSENT_WINDOW_DIVISOR);
-        self.excuse(client, self.image.meta.recovery_until.map_or(end, |until| until.max(end)));
+        self.excuse(client, self.dataset.meta.recovery_until.map_or(end, |until| until.max(end)));
     }
 
     /// Returns the members that have yet to answer a probe through this instance.

@@ -22,7 +22,7 @@ impl Registry {
         }
         let pool = chain.numbered().map(|(pool, _)| ChainName(pool.into()));
         let record =
-            self.image.records.get(*self.index.terms.get(pool.as_ref().unwrap_or(chain))?)?;
+            self.dataset.records.get(*self.index.terms.get(pool.as_ref().unwrap_or(chain))?)?;
         if let Record::Terms(terms) = record { Some(terms) } else { None }
     }
 

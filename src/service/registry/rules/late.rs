@@ -92,7 +92,7 @@ impl Registry {
         let key = (socket.endpoint(), source, id.clone());
         let record = self.index.answers.get(&key).copied().filter(|_| self.rules() >= Rules::V3);
         let Some(record) = record else { return false };
-        let Some(Record::Answer(answer)) = self.image.records.get(record) else { return false };
+        let Some(Record::Answer(answer)) = self.dataset.records.get(record) else { return false };
         let is_superseded = match (self.partner(serial, part), self.client(serial)) {
             // If the other neighbour has reported the partner too, the request is likely to be new.
             (Some(partner), _) => {

@@ -118,7 +118,7 @@ impl Registry {
         if self.is_excused(client) {
             // A recovery is in progress, so the client may have had to restart its backoff.
             if let Some(end) = self
-                .image
+                .dataset
                 .meta
                 .recovery_until
                 .filter(|end| self.rules().excuses_through_recoveries() && self.now() < *end)
@@ -173,7 +173,7 @@ impl Registry {
     }
 
     fn clients_where(&self, is_wanted: impl Fn(&Account) -> bool) -> Vec<Serial> {
-        let accounts = self.image.records.iter().filter_map(|(_, record)| {
+        let accounts = self.dataset.records.iter().filter_map(|(_, record)| {
             if let Record::Account(account) = record { Some(account) } else { None }
         });
         accounts.filter(|account| is_wanted(account)).map(|account| account.client).collect()

@@ -51,7 +51,7 @@ impl Registry {
                 if self.protects_anything(&deleted) {
                     return Err(OperationRefusal::PrivateRoomInUse);
                 }
-                let command = Command::DropTerms { chain: chain.clone() };
+                let command = Command::DeleteJoinPolicy { chain: chain.clone() };
                 Ok((command, OperationOutcome::PolicyDeleted(deleted)))
             }
             OperatorAction::DropClients => {
@@ -98,7 +98,7 @@ impl Registry {
         }
         let removed = self.excluded_by(&policy).iter().map(|(_, it)| it.len() as u64).sum();
         Ok((
-            Command::SetTerms(Box::new(policy.clone())),
+            Command::SetJoinPolicy(Box::new(policy.clone())),
             OperationOutcome::PolicySet { policy, removed },
         ))
     }

@@ -23,7 +23,7 @@ impl Registry {
     pub(in crate::registry) fn pending_request(&self, at: PendingRef) -> Option<&PendingRequest> {
         match at {
             PendingRef::Side(serial, part) => self.client(serial)?.side(part).ask(),
-            PendingRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.ask),
+            PendingRef::Caller(serial) => Some(&self.dataset.records.get(serial)?.caller()?.ask),
         }
     }
 
@@ -262,7 +262,7 @@ impl Registry {
     fn party(&self, at: PendingRef) -> Option<Party> {
         let source = match at {
             PendingRef::Side(serial, _) => self.client(serial)?.source,
-            PendingRef::Caller(serial) => self.image.records.get(serial)?.caller()?.source,
+            PendingRef::Caller(serial) => self.dataset.records.get(serial)?.caller()?.source,
         };
         Some(Party {
             at,
@@ -466,7 +466,7 @@ impl Registry {
     fn socket(&self, at: PendingRef) -> Option<&Socket> {
         match at {
             PendingRef::Side(serial, part) => Some(self.client(serial)?.socket(part)),
-            PendingRef::Caller(serial) => Some(&self.image.records.get(serial)?.caller()?.socket),
+            PendingRef::Caller(serial) => Some(&self.dataset.records.get(serial)?.caller()?.socket),
         }
     }
 

@@ -30,7 +30,7 @@ impl Registry {
     pub(in crate::registry) fn count_return(&mut self, client: Serial) {
         let refreshed =
             self.client(client).filter(|_| self.is_present(client)).map(|it| it.refreshed);
-        if let Some(recovery) = &mut self.image.meta.recovery
+        if let Some(recovery) = &mut self.dataset.meta.recovery
             && refreshed.is_some_and(|refreshed| refreshed <= recovery.began)
         {
             recovery.returned += 1;
@@ -40,8 +40,8 @@ impl Registry {
     /// Handles an instance's report that it is behind.
     pub(in crate::registry) fn extend_recovery(&mut self) {
         let Some(end) = self.extended_recovery_end(self.now()) else { return };
-        self.image.meta.recovery_until = Some(end);
-        if let Some(recovery) = &mut self.image.meta.recovery {
+        self.dataset.meta.recovery_until = Some(end);
+        if let Some(recovery) = &mut self.dataset.meta.recovery {
             recovery.returned = 0;
         }
         // An existing excuse is renewed when it expires within the recovery. Leaving it until then
@@ -54,7 +54,7 @@ impl Registry {
     /// Excuses a member whose session ends during an extended recovery. It may have given up on a
     /// slow instance, and has to get through the same rush as the members that are still awaited.
     pub(in crate::registry) fn excuse_in_extended_recovery(&mut self, client: Serial) {
-        if let Some(end) = self.image.meta.recovery_until
+        if let Some(end) = self.dataset.meta.recovery_until
             && self.recovery_extension_ms() > 0
         {
             self.excuse(client, end);
@@ -77,7 +77,7 @@ impl Registry {
         now: Timestamp,
     ) -> Option<(Serial, Timestamp)> {
         let client = self.index.accounts.with(secret)?;
-        let latest = self.image.meta.recovery?.began.plus_ms(RECOVERY_MAX_MS);
+        let latest = self.dataset.meta.recovery?.began.plus_ms(RECOVERY_MAX_MS);
         let end = now.plus_ms(self.policy().grace_ms()).min(latest);
         let is_awaited = self.is_present(client) && self.session_of(client).is_none();
         (is_awaited && now < end).then_some((client, end))
@@ -85,8 +85,8 @@ impl Registry {
 
     /// Returns the end that a report at `now` would give the recovery, if that is an extension.
     pub(crate) fn extended_recovery_end(&self, now: Timestamp) -> Option<Timestamp> {
-        let recovery = self.image.meta.recovery.filter(|_| self.is_recovering(now))?;
-        let current_end = self.image.meta.recovery_until?.max(now);
+        let recovery = self.dataset.meta.recovery.filter(|_| self.is_recovering(now))?;
+        let current_end = self.dataset.meta.recovery_until?.max(now);
         let earned = current_end.plus_ms(recovery.returned.saturating_mul(CREDIT_PER_RETURN_MS));
         // A client that is turned away now retries within one grace, so a longer extension is not
         // needed.
@@ -98,14 +98,14 @@ impl Registry {
     /// Returns whether members may still be returning from the latest failure. The clients of a
     /// frozen instance notice it late, so their rush can begin after the grace has ended.
     pub(crate) fn is_recovering(&self, now: Timestamp) -> bool {
-        let meta = &self.image.meta;
+        let meta = &self.dataset.meta;
         let noticed_by = meta.recovery.map(|recovery| recovery.began.plus_ms(FAILOVER_GRACE_MS));
         Some(now) < meta.recovery_until.max(noticed_by)
     }
 
     /// Returns for how long the latest recovery was extended beyond its grace.
     pub(crate) fn recovery_extension_ms(&self) -> u64 {
-        let meta = &self.image.meta;
+        let meta = &self.dataset.meta;
         meta.recovery.zip(meta.recovery_until).map_or(0, |(recovery, end)| {
             end.ms_since(recovery.began).saturating_sub(self.policy().grace_ms())
         })

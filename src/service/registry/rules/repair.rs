@@ -81,7 +81,7 @@ impl Registry {
     ) -> Option<(PendingRef, Source)> {
         self.index.requests_with(id).find_map(|at| match at {
             PendingRef::Caller(serial) => {
-                let caller = self.image.records.get(serial)?.caller()?;
+                let caller = self.dataset.records.get(serial)?.caller()?;
                 let is_its = caller.socket.endpoint() == orphan.endpoint();
                 is_its.then_some((at, caller.source))
             }
@@ -100,7 +100,7 @@ impl Registry {
         owned: Option<(Serial, Part)>,
     ) -> Option<Socket> {
         let serial = *self.index.answers.get(&(orphan.endpoint(), source, id.clone()))?;
-        let Record::Answer(answer) = self.image.records.get(serial)? else { return None };
+        let Record::Answer(answer) = self.dataset.records.get(serial)? else { return None };
         let partner = answer.partner.clone();
         let holds = owned.is_none_or(|(serial, part)| {
             let is_same = |now: &Socket| now.endpoint() == partner.endpoint();
@@ -187,7 +187,7 @@ impl Registry {
     ) -> Option<Socket> {
         let socket = socket.endpoint();
         let newest = self.answers_for(socket, source).max()?;
-        let Record::Answer(answer) = self.image.records.get(newest)? else { return None };
+        let Record::Answer(answer) = self.dataset.records.get(newest)? else { return None };
         let has_it = |(serial, part)| match self.client(serial).map(|client| client.side(part)) {
             Some(Side::Paired { partner, .. }) => partner.endpoint() == socket,
             Some(Side::Open(_) | Side::Asking(_) | Side::Linked { .. }) | None => false,
@@ -229,7 +229,7 @@ impl Registry {
     }
 
     fn is_answer_for_client(&self, answer: Serial) -> bool {
-        let Some(Record::Answer(answer)) = self.image.records.get(answer) else { return false };
+        let Some(Record::Answer(answer)) = self.dataset.records.get(answer) else { return false };
         self.find(answer.socket).is_some_and(|(client, _)| self.owns(answer.source, client))
     }
 

@@ -21,12 +21,12 @@ use crate::{
 impl Registry {
     /// Returns the room of a chain, if it has a state, is closed, or remembers a removal or a ban.
     pub fn room(&self, chain: &ChainName) -> Option<&Room> {
-        self.image.records.get(*self.index.rooms.by_chain.get(chain)?)?.room()
+        self.dataset.records.get(*self.index.rooms.by_chain.get(chain)?)?.room()
     }
 
     /// Returns a client's user and changed data, if it has either.
     pub fn attributes_of(&self, client: Serial) -> Option<&Attributes> {
-        self.image.records.get(*self.index.rooms.attributes.get(&client)?)?.attributes()
+        self.dataset.records.get(*self.index.rooms.attributes.get(&client)?)?.attributes()
     }
 
     /// Returns the chains that have a room, in name order, starting at `first`.
@@ -115,7 +115,7 @@ impl Registry {
         self.check_room_capacity(chain, source, data.0.len().saturating_sub(before) as u64)?;
         // Version 0 means "no state", and a back end may write before any serial was issued. So
         // skip serial 0.
-        self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(1));
+        self.dataset.meta.next_serial = self.dataset.meta.next_serial.max(Serial(1));
         let version = self.next_serial().0;
         let writer = if self.rules().keeps_states() { writer } else { StateWriter::Host };
         self.edit_room(chain, source, |room| {

@@ -21,7 +21,7 @@ impl Registry {
     }
 
     pub(in crate::registry) fn section(&self, id: SectionId) -> Option<&Section> {
-        self.image.records.get(id)?.section()
+        self.dataset.records.get(id)?.section()
     }
 
     fn edit_section(&mut self, id: SectionId, change: impl FnOnce(&mut Section)) {
@@ -139,7 +139,7 @@ impl Registry {
             _ => {
                 // Future newcomers must come after the returning run, so they get a new open
                 // section.
-                let next = self.image.meta.next_serial;
+                let next = self.dataset.meta.next_serial;
                 self.section_from(chain, next);
                 Some(open)
             }

@@ -29,7 +29,7 @@ impl Registry {
             return (room.clone(), MatchOutcome::Joined);
         }
         // A back end can close a room, or ban from it, before any node has joined it.
-        let numbers = self.image.meta.next_serial.0..;
+        let numbers = self.dataset.meta.next_serial.0..;
         let mut names = numbers.map(|number| ChainName(format!("{}{number}", pool.0).into()));
         let room = names.find(|name| self.room(name).is_none()).expect("the range has no end");
         (room, MatchOutcome::Created)
@@ -38,7 +38,7 @@ impl Registry {
     /// Records a match that was admitted, and makes sure that its room's number is never reused.
     pub(super) fn note_match(&mut self, room: &ChainName, outcome: MatchOutcome) {
         if let (MatchOutcome::Created, Some((_, number))) = (outcome, room.numbered()) {
-            self.image.meta.next_serial = self.image.meta.next_serial.max(Serial(number + 1));
+            self.dataset.meta.next_serial = self.dataset.meta.next_serial.max(Serial(number + 1));
         }
         self.applied.matches.push(outcome);
     }

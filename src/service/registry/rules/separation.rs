@@ -35,7 +35,7 @@ impl Registry {
         rooms.iter().for_each(|room| self.copy_sections(room));
         // Rebuilding the index once is much faster than moving a million clients within it.
         for serial in plain {
-            let Some(record) = self.image.records.get_mut(serial) else { continue };
+            let Some(record) = self.dataset.records.get_mut(serial) else { continue };
             let old = record.clone();
             record.client_mut().into_iter().for_each(|client| client.kind = ChainKind::Plain);
             self.touch(serial, Some(&old));
@@ -55,7 +55,7 @@ impl Registry {
     }
 
     fn all_clients(&self) -> impl Iterator<Item = Serial> {
-        self.image.records.iter().filter_map(|(serial, record)| record.client().map(|_| serial))
+        self.dataset.records.iter().filter_map(|(serial, record)| record.client().map(|_| serial))
     }
 
     /// Concludes each offer between a node and a plain JSON client. It may have been read, so the

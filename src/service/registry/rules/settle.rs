@@ -8,7 +8,7 @@
 //!
 //! Some rules apply only after a delay, called a *window*. Windows are not stored. They are
 //! recomputed from the records whenever a position is settled, so a registry that is loaded from an
-//! image gets the same deadlines.
+//! dataset gets the same deadlines.
 //!
 //! In this module, `left` is a client with a waiting head, `right` is a later client with a waiting
 //! tail, and `known` is the index of their chain.
@@ -712,7 +712,7 @@ impl Registry {
             (PendingRef::Side(client, _), PendingRef::Side(other, _)) => client == other,
             (PendingRef::Side(client, part), PendingRef::Caller(caller))
             | (PendingRef::Caller(caller), PendingRef::Side(client, part)) => {
-                let caller = self.image.records.get(caller).and_then(Record::caller);
+                let caller = self.dataset.records.get(caller).and_then(Record::caller);
                 let (Some(owner), Some(caller)) = (self.client(client), caller) else {
                     return false;
                 };

@@ -26,7 +26,7 @@ const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 impl Registry {
     /// Returns the account of a client; `None` unless it is a protocol 2 client.
     pub fn account_of(&self, client: Serial) -> Option<&Account> {
-        let record = self.image.records.get(self.index.accounts.of(client)?)?;
+        let record = self.dataset.records.get(self.index.accounts.of(client)?)?;
         if let Record::Account(account) = record { Some(account) } else { None }
     }
 

@@ -27,7 +27,7 @@ impl Registry {
             repeats = if last.replace(due) == Some(due) { repeats + 1 } else { 0 };
             debug_assert!(repeats < REPEATS_MAX, "a deadline that is carried out goes: {due:?}");
             if deadline > self.now() {
-                self.image.meta.now = deadline;
+                self.dataset.meta.now = deadline;
                 self.unsettle_due_heads();
             }
             // Requests that become free at this time (rule 11) do so before any other deadline of
@@ -49,7 +49,7 @@ impl Registry {
             self.settle();
             self.extend_feed();
         }
-        self.image.meta.now = now;
+        self.dataset.meta.now = now;
     }
 
     /// Marks the heads whose window or hold-down ends now as unsettled. A hold-down is over as soon
@@ -102,7 +102,7 @@ impl Registry {
     fn expire_record(&mut self, serial: Serial) {
         if self.rules().settles_at_deadlines() {
             // A gap's window may count from a client's last refresh (rule 9). A replica that loads
-            // an image computes the window anew, so a running replica must do so too.
+            // a dataset computes the window anew, so a running replica must do so too.
             self.unsettle_client(serial);
         }
         if let Some(session) = self.session_of(serial) {
@@ -113,7 +113,7 @@ impl Registry {
             let now = self.now();
             return self.edit_client(serial, |client| client.refreshed = now);
         }
-        let (about, what) = match self.image.records.get(serial) {
+        let (about, what) = match self.dataset.records.get(serial) {
             Some(Record::Client(client)) => {
                 let about = client.sockets();
                 self.forget_client(serial, Cause::Forgotten, None);
@@ -142,7 +142,7 @@ impl Registry {
     /// incarnations. Their requests and memberships are kept for a while, so that the clients can
     /// resume (rules 17, 28 and 29).
     pub(in crate::registry) fn start(&mut self, instance: InstanceId, incarnation: Incarnation) {
-        let known = self.image.meta.instances.entry(instance).or_default();
+        let known = self.dataset.meta.instances.entry(instance).or_default();
         if incarnation <= known.incarnation {
             return;
         }

@@ -53,7 +53,7 @@ impl Script {
             certifications: Vec::new(),
         };
         script.start();
-        script.apply(Command::Raise { rules });
+        script.apply(Command::UpgradeRules { rules });
         script
     }
 
@@ -64,7 +64,7 @@ impl Script {
     }
 
     fn restart(&mut self) -> Result<Applied, Violation> {
-        self.registry = Registry::from_image(self.registry.image().clone())?;
+        self.registry = Registry::from_dataset(self.registry.dataset().clone())?;
         Ok(self.start())
     }
 
@@ -275,7 +275,7 @@ impl Script {
         };
         Ok(self.apply(match what {
             "leave" => Command::Leave { session },
-            "count" => Command::Count { session },
+            "count" => Command::QueryStatus { session },
             "signal" => {
                 let data = args.next_pos().ok_or("data?")?.to_owned();
                 Command::Signal(Box::new(LinkSignal::new(session, part, link, data)))
@@ -297,7 +297,7 @@ impl Script {
     ) -> Result<Applied, Box<dyn Error>> {
         let chain = ChainName(args.next_pos().ok_or("which chain?")?.into());
         if what == "drop-terms" {
-            return Ok(self.apply(Command::DropTerms { chain }));
+            return Ok(self.apply(Command::DeleteJoinPolicy { chain }));
         }
         let token = args.take_key("token").map(hash);
         let connected_max = args.take_key("max").map(str::parse).transpose()?;
@@ -312,7 +312,7 @@ impl Script {
             requires_encryption,
             is_strict,
         };
-        Ok(self.apply(Command::SetTerms(Box::new(terms))))
+        Ok(self.apply(Command::SetJoinPolicy(Box::new(terms))))
     }
 
     /// `restart`: the instance was killed and started again; `restore`; `new-leader`.
@@ -365,7 +365,7 @@ impl Script {
     /// Returns the kind of each record, the oldest first.
     fn records(&self) -> String {
         let mut text = "records:".to_owned();
-        for (_, record) in self.registry.image().records.iter() {
+        for (_, record) in self.registry.dataset().records.iter() {
             let debug = format!("{record:?}");
             let _ = write!(text, " {}", debug.split('(').next().unwrap_or_default());
         }
@@ -375,7 +375,7 @@ impl Script {
     /// Returns a line for each socket that has a partner.
     fn transports(&self) -> String {
         let mut text = String::new();
-        for (serial, record) in self.registry.image().records.iter() {
+        for (serial, record) in self.registry.dataset().records.iter() {
             for part in [Part::Tail, Part::Head] {
                 if let Some(client) = record.client()
                     && let Some(link) = self.registry.link_transport(serial, part)
@@ -520,9 +520,9 @@ impl goldenscript::Runner for Script {
         };
         args.reject_next()?;
         self.registry.check()?;
-        // Loading an image fails if it is not settled, so this checks that the command left no work
-        // undone.
-        Registry::from_image(self.registry.image().clone())?;
+        // Loading a dataset fails if it is not settled, so this checks that the command left no
+        // work undone.
+        Registry::from_dataset(self.registry.dataset().clone())?;
         Ok(self.effects(&applied))
     }
 
@@ -547,7 +547,7 @@ fn operator_command(name: &str, operand: &str) -> Result<Command, Box<dyn Error>
         "drop-chain" => Command::DropChain(ChainName(operand.into())),
         "keep-abandoned" => Command::SetAbandonedRetention(operand.parse::<u64>()? * 1000),
         "unresponsive" => Command::Unresponsive(InstanceId(operand.parse()?)),
-        _ => Command::Raise { rules: Rules(operand.parse()?) },
+        _ => Command::UpgradeRules { rules: Rules(operand.parse()?) },
     })
 }
 

@@ -54,9 +54,9 @@ impl Script {
 
     fn carry_out_in(&mut self, chain: &str, action: BackEndAction) -> Result<u64, RoomError> {
         let order = BackEndCommand::new(ChainName(chain.into()), 0, action);
-        let commands = vec![Command::Order(Box::new(order))];
+        let commands = vec![Command::BackEnd(Box::new(order))];
         let proposal = Proposal { at: self.registry.now(), batch: None, commands };
-        self.registry.apply(&proposal).order_results[0].1
+        self.registry.apply(&proposal).back_end_results[0].1
     }
 
     /// `set-data SESSION TEXT`; `set-state SESSION TEXT epoch=N version=N [id=N]`; `close SESSION

@@ -67,7 +67,7 @@ impl TestRoom {
         tokio::spawn(Arc::clone(&lists).run());
         let room = Self { registry, lists, metrics, polls: Arc::default() };
         room.apply(Command::Start { instance: InstanceId(1), incarnation: Incarnation(1) });
-        room.apply(Command::Raise { rules: Rules::NEWEST });
+        room.apply(Command::UpgradeRules { rules: Rules::NEWEST });
         (0..members).for_each(|number| room.join(number));
         room
     }

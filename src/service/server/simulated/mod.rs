@@ -67,7 +67,7 @@ impl SimulatedInstance {
         let mut registry = Registry::default();
         let issuer = Command::SetIssuer(IssuerSeed::new([9; 32]));
         let start = Command::Start { instance: INSTANCE, incarnation: Incarnation(1) };
-        for command in [start, Command::Raise { rules: Rules::NEWEST }, issuer] {
+        for command in [start, Command::UpgradeRules { rules: Rules::NEWEST }, issuer] {
             apply_at_start(&mut registry, command);
         }
         Self::start(address, Incarnation(1), Arc::new(Mutex::new(registry)), has_relay)

@@ -43,7 +43,7 @@ async fn the_registry_hears_of_an_awaited_member_that_is_turned_away() {
     let mut earlier = Bench::start(ServerOptions::default());
     let _member = V2Client::start(&earlier, &sign_in()).await;
     let start = |life| Command::Start { instance: InstanceId(1), incarnation: Incarnation(life) };
-    let raise = Command::Raise { rules: Rules::NEWEST };
+    let raise = Command::UpgradeRules { rules: Rules::NEWEST };
     let commands = vec![raise, start(2), earlier.command().await, start(3)];
     let mut registry = Registry::default();
     registry.apply(&Proposal { at: Timestamp(0), batch: None, commands });

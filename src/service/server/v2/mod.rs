@@ -373,7 +373,7 @@ impl Session {
             | Request::Ping
             | Request::Preflight { .. }
             | Request::Unknown => return Next::Continue,
-            Request::Status => Command::Count { session },
+            Request::Status => Command::QueryStatus { session },
             Request::Leave => {
                 self.server.metrics.v2_leaves.inc();
                 Command::Leave { session }

@@ -7,7 +7,7 @@ use prometheus::IntCounter;
 
 use crate::{
     base::log,
-    registry::{Image, Serial},
+    registry::{Dataset, Serial},
     storage::{
         image_store::{ImagePage, Stamp, Tally, number_of},
         raft_types::SnapshotMeta,
@@ -56,9 +56,9 @@ pub(in crate::storage) enum ImageChanges {
     /// The changed pages, already encoded.
     Pages(Vec<ImagePage>, Stamp),
     /// The numbers of the changed pages, and a copy of the registry to encode them from.
-    Numbers(BTreeSet<u64>, Image, Stamp),
+    Numbers(BTreeSet<u64>, Dataset, Stamp),
     /// The whole registry, which replaces the image.
-    Whole(Image, Stamp),
+    Whole(Dataset, Stamp),
 }
 
 impl DirtyPages {
@@ -108,7 +108,7 @@ impl DirtyPages {
     /// describe the current registry, with no entry partly applied.
     pub(in crate::storage) fn take(
         &mut self,
-        image: &Image,
+        dataset: &Dataset,
         at: &SnapshotMeta,
         tally: Tally,
     ) -> Option<ImageChanges> {
@@ -117,21 +117,24 @@ impl DirtyPages {
             return None;
         }
         self.writer = WriterState::Scheduled;
-        let stamp = Stamp { at: at.clone(), meta: image.meta.clone(), tally };
+        let stamp = Stamp { at: at.clone(), meta: dataset.meta.clone(), tally };
         if mem::take(&mut self.needs_rewrite) {
-            return Some(ImageChanges::Whole(image.clone(), stamp));
+            return Some(ImageChanges::Whole(dataset.clone(), stamp));
         }
         let numbers = mem::take(&mut self.pages);
         if numbers.len() > ENCODED_AT_ONCE_MAX {
-            return Some(ImageChanges::Numbers(numbers, image.clone(), stamp));
+            return Some(ImageChanges::Numbers(numbers, dataset.clone(), stamp));
         }
-        Some(ImageChanges::Pages(pages_of(numbers, image), stamp))
+        Some(ImageChanges::Pages(pages_of(numbers, dataset), stamp))
     }
 }
 
 /// Encodes pages of a registry.
-pub(super) fn pages_of(numbers: impl IntoIterator<Item = u64>, image: &Image) -> Vec<ImagePage> {
-    numbers.into_iter().map(|number| ImagePage::of(number, image)).collect()
+pub(super) fn pages_of(
+    numbers: impl IntoIterator<Item = u64>,
+    dataset: &Dataset,
+) -> Vec<ImagePage> {
+    numbers.into_iter().map(|number| ImagePage::of(number, dataset)).collect()
 }
 
 #[cfg(test)]
@@ -142,8 +145,8 @@ mod tests {
     const PAGE_RECORDS: u64 = 16;
 
     fn take(unsaved: &mut DirtyPages) -> Option<ImageChanges> {
-        let image = Image::default();
-        unsaved.take(&image, &SnapshotMeta::default(), RunningDigest::of(&image).tally())
+        let dataset = Dataset::default();
+        unsaved.take(&dataset, &SnapshotMeta::default(), RunningDigest::of(&dataset).tally())
     }
 
     #[test]

@@ -27,7 +27,7 @@ use crate::{
         ids::ClusterId,
     },
     platform,
-    registry::{Image, Record, Registry, Rules, Serial, Table},
+    registry::{Dataset, Record, Registry, Rules, Serial, Table},
     storage::{
         StorageError,
         error::Unusable,
@@ -86,9 +86,9 @@ fn load(path: &Path, cluster: ClusterId, options: &Options) -> Result<Intact, Un
         let what = format!("{found} records, where {said} were written");
         return Err(Unusable::Damaged(what));
     }
-    let image = Image { meta: stamp.meta, records: scan.records };
+    let image = Dataset { meta: stamp.meta, records: scan.records };
     let registry =
-        Registry::from_image(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
+        Registry::from_dataset(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
     let image = Database::around(db, path, cluster, options, scan.long);
     let image = Box::new(image.map_err(|fault| Unusable::Io(fault.source))?);
     Ok(Intact { image, at: stamp.at, registry, tally: scan.tally })

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     base::{clock, log},
-    registry::Image,
+    registry::Dataset,
     storage::{
         disk::{
             Disk, DiskLock,
@@ -235,16 +235,16 @@ impl ImageWriter {
 
     /// Replaces the image. The stamp (log position, record count and digest) is written last, so a
     /// crash before it leaves no valid image, and startup uses the snapshot or the log.
-    fn replace(&mut self, image: &Image, stamp: &Stamp) -> Result<(), DiskFault> {
+    fn replace(&mut self, dataset: &Dataset, stamp: &Stamp) -> Result<(), DiskFault> {
         drop(self.image.take());
         let new = {
             let _operation = self.pulse.begin();
             self.image.insert(self.store.replace()?)
         };
         let mut synced = clock::now();
-        for numbers in numbers_in(image).chunks(BATCH_PAGES) {
+        for numbers in numbers_in(dataset).chunks(BATCH_PAGES) {
             let _operation = self.pulse.begin();
-            new.write(&pages_of(numbers.iter().copied(), image), None)?;
+            new.write(&pages_of(numbers.iter().copied(), dataset), None)?;
             // Flush periodically, because sled copes badly with a large amount of unflushed data.
             if clock::now() - synced >= FLUSH_INTERVAL {
                 new.flush()?;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     base::codec,
-    registry::{Image, Meta, Record, Serial},
+    registry::{Dataset, Meta, Record, Serial},
 };
 
 /// The count and the digest of a set of records. The digest is the sum of the records' hashes, so
@@ -56,9 +56,9 @@ pub struct RunningDigest {
 impl RunningDigest {
     /// Computes the digest from scratch. This encodes every record, which takes a second or more
     /// for millions of records.
-    pub fn of(image: &Image) -> Self {
+    pub fn of(dataset: &Dataset) -> Self {
         let mut running = Self::default();
-        for (serial, record) in image.records.iter() {
+        for (serial, record) in dataset.records.iter() {
             running.encode(record);
             running.tally.add(serial, &running.bytes);
         }
@@ -67,13 +67,13 @@ impl RunningDigest {
 
     /// Updates the digest after a change. `before` holds the old values of the changed records, as
     /// returned by [`crate::registry::Registry::take_changed`].
-    pub fn follow(&mut self, before: &BTreeMap<Serial, Option<Box<Record>>>, image: &Image) {
+    pub fn follow(&mut self, before: &BTreeMap<Serial, Option<Box<Record>>>, dataset: &Dataset) {
         for (serial, old) in before {
             if let Some(old) = old {
                 self.encode(old);
                 self.tally.remove(*serial, &self.bytes);
             }
-            if let Some(record) = image.records.get(*serial) {
+            if let Some(record) = dataset.records.get(*serial) {
                 self.encode(record);
                 self.tally.add(*serial, &self.bytes);
             }
@@ -108,8 +108,8 @@ impl From<Tally> for RunningDigest {
 /// Returns a digest over all of a registry, from scratch. Replicas that have applied the same
 /// entries have the same digest. A running replica maintains its digest incrementally instead
 /// ([`crate::storage::RegistryView::digest`]).
-pub fn digest(image: &Image) -> u64 {
-    RunningDigest::of(image).digest(&image.meta)
+pub fn digest(dataset: &Dataset) -> u64 {
+    RunningDigest::of(dataset).digest(&dataset.meta)
 }
 
 /// Hashes a key and a value, eight bytes at a time. Each step multiplies by a constant from Steele

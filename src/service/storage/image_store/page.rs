@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use super::digest::Tally;
 use crate::{
     base::codec::{self, Undecodable},
-    registry::{Image, Record, Serial},
+    registry::{Dataset, Record, Serial},
 };
 
 /// The serials of a page differ only in this many low bits. With 4 bits instead of 2, sled needs a
@@ -24,10 +24,10 @@ pub struct ImagePage {
 
 impl ImagePage {
     /// Encodes the records of a page. A page without records has no bytes.
-    pub(in crate::storage) fn of(number: u64, image: &Image) -> Self {
+    pub(in crate::storage) fn of(number: u64, dataset: &Dataset) -> Self {
         let mut bytes = Vec::with_capacity(1024);
         for serial in serials(number) {
-            if let Some(record) = image.records.get(Serial(serial)) {
+            if let Some(record) = dataset.records.get(Serial(serial)) {
                 bytes.push((serial - (number << PAGE_BITS)) as u8);
                 bytes = codec::append(record, bytes);
             }
@@ -55,8 +55,8 @@ pub(in crate::storage) fn number_of(serial: Serial) -> u64 {
 }
 
 /// Returns the numbers of all pages of a registry.
-pub(in crate::storage) fn numbers_in(image: &Image) -> Vec<u64> {
-    let mut numbers: Vec<_> = image.records.iter().map(|(serial, _)| number_of(serial)).collect();
+pub(in crate::storage) fn numbers_in(dataset: &Dataset) -> Vec<u64> {
+    let mut numbers: Vec<_> = dataset.records.iter().map(|(serial, _)| number_of(serial)).collect();
     numbers.dedup();
     numbers
 }

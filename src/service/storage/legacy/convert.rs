@@ -3,7 +3,7 @@
 use std::{net::Ipv4Addr, sync::Arc};
 
 use super::types::{
-    ConnectionState, Image, LinkedBy, Meta, PendingRef, PendingRequest, Policy, Record, Side,
+    ConnectionState, Dataset, LinkedBy, Meta, PendingRef, PendingRequest, Policy, Record, Side,
 };
 use crate::{
     base::ids::{HeadAddr, Source, TailAddr},
@@ -11,9 +11,9 @@ use crate::{
 };
 
 /// Converts a registry, with the same validation as for any loaded registry.
-pub(super) fn registry(old: Image) -> Result<Registry, Violation> {
+pub(super) fn registry(old: Dataset) -> Result<Registry, Violation> {
     let records = old.records.into_iter().filter_map(|(serial, old)| Some((serial, record(old)?)));
-    Registry::from_image(registry::Image { meta: meta(old.meta), records: records.collect() })
+    Registry::from_dataset(registry::Dataset { meta: meta(old.meta), records: records.collect() })
 }
 
 fn meta(old: Meta) -> registry::Meta {

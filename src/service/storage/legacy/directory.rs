@@ -7,7 +7,7 @@ use openraft::StoredMembership;
 use super::{
     convert,
     rules::Replay,
-    types::{Entry, Image, Payload, Position, decode},
+    types::{Dataset, Entry, Payload, Position, decode},
 };
 use crate::{
     registry::Registry,
@@ -39,7 +39,7 @@ pub(in crate::storage) struct OldDirectory {
     /// Newer snapshots that are damaged, each with a description of the damage.
     pub(in crate::storage) damaged: Vec<(PathBuf, String)>,
     pub(super) at: Position,
-    pub(super) image: Image,
+    pub(super) image: Dataset,
 }
 
 impl OldDirectory {

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     base::ids::{InstanceId, StoreId},
-    registry::Image,
+    registry::Dataset,
     storage::{
         StorageError,
         data_dir::{self, Identity},
@@ -42,12 +42,12 @@ pub(super) fn stage(
     dir: &Path,
     old: Identity,
     header: &Header,
-    image: &Image,
+    dataset: &Dataset,
 ) -> Result<(), StorageError> {
     let snapshots = data_dir::snapshot_dir(dir);
     disk.create_dir(&snapshots)?;
     let file = files::create_draft(disk, &staged(dir))?;
-    snapshot::fill(&*file, header, &image.records, files::WritePace::FULL)?;
+    snapshot::fill(&*file, header, &dataset.records, files::WritePace::FULL)?;
     file.sync()?;
     disk.sync_dir(&snapshots)?;
     read_staged(disk, dir, "the old files are intact; check the disk, and try again")?;

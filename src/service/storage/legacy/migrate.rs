@@ -12,7 +12,7 @@ use crate::{
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
         log, runtime,
     },
-    registry::{Image, Table},
+    registry::{Dataset, Table},
     storage::{
         StorageError,
         data_dir::{self, Identity},
@@ -61,7 +61,7 @@ pub(in crate::storage) fn migrate_at_start(
 pub(in crate::storage) fn export(
     disk: &dyn Disk,
     dirs: &[PathBuf],
-) -> Result<(Header, Image, PathBuf), StorageError> {
+) -> Result<(Header, Dataset, PathBuf), StorageError> {
     let (mut newest, mut nodes, mut locks) = (None::<OldDirectory>, BTreeSet::new(), Vec::new());
     for dir in dirs {
         if data_dir::read_legacy_identity(disk, dir).is_some_and(|it| nodes.contains(&it.node.0)) {
@@ -123,7 +123,7 @@ pub fn import(disk: &dyn Disk, from: &Path, dir: &Path) -> Result<Identity, Stor
     Ok(identity)
 }
 
-fn read_export(disk: &dyn Disk, path: &Path) -> Result<(Header, Image), StorageError> {
+fn read_export(disk: &dyn Disk, path: &Path) -> Result<(Header, Dataset), StorageError> {
     let what = "this is no file of `EMNetChain migrate export`; a backup is for `restore`";
     let unfit = || StorageError::Unfit { path: path.to_owned(), what };
     let file = files::open_named(disk, path, "there is no such file; name an export")?;
@@ -138,7 +138,7 @@ fn read_export(disk: &dyn Disk, path: &Path) -> Result<(Header, Image), StorageE
         return Err(unfit());
     }
     let meta = meta.clone();
-    Ok((header, Image { meta, records }))
+    Ok((header, Dataset { meta, records }))
 }
 
 /// Returns the id of the entry that represents the migration. The mapping preserves order, so
@@ -148,7 +148,7 @@ fn entry_after(last: LogId) -> LogId {
     LogId::new(LeaderId { term: term + 1, node_id }, last.index + 1)
 }
 
-fn begin_history(old: OldDirectory) -> Result<(Header, Image), StorageError> {
+fn begin_history(old: OldDirectory) -> Result<(Header, Dataset), StorageError> {
     let (cluster, members) = (old.identity.cluster, old.at.last_membership.membership());
     // Treat an unfinished membership change as complete. That is safe because `export` required a
     // quorum of both the old and the new voters.
@@ -168,12 +168,12 @@ fn begin_history(old: OldDirectory) -> Result<(Header, Image), StorageError> {
     let mut registry = old.into_registry()?;
     end_sessions(&mut registry);
     registry.members_changed(entry.index, nodes.iter().map(|(id, it)| (InstanceId(*id), it.store)));
-    let mut image = registry.image().clone();
-    image.meta.history = Some(history);
+    let mut dataset = registry.dataset().clone();
+    dataset.meta.history = Some(history);
     let members = openraft::Membership::new(voters, nodes).expect("every voter was a node");
     let last_membership = Membership::new(Some(entry), members);
     let at = SnapshotMeta { last_log_id: Some(entry), last_membership };
-    Ok((Header { cluster, at, meta: image.meta.clone() }, image))
+    Ok((Header { cluster, at, meta: dataset.meta.clone() }, dataset))
 }
 
 fn same_cluster(dir: &Path, identity: Identity, expected: ClusterId) -> Result<(), StorageError> {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io::Read};
 
 use super::{
     convert,
-    types::{Image, Position, Record, SnapshotHeader, decode},
+    types::{Dataset, Position, Record, SnapshotHeader, decode},
 };
 use crate::{
     base::ids::ClusterId,
@@ -26,7 +26,7 @@ const FORMAT: u32 = 2;
 pub(super) fn read(
     input: impl Read,
     expected: Option<ClusterId>,
-) -> Result<(Image, Position, u32), Unusable> {
+) -> Result<(Dataset, Position, u32), Unusable> {
     let (frames, header) = SnapshotFrames::open(input, FORMAT)?;
     let SnapshotHeader { cluster, at, meta } = decode(&header)?;
     if let Some(expected) = expected.filter(|expected| *expected != cluster) {
@@ -39,7 +39,7 @@ pub(super) fn read(
         records.extend(some);
         Ok(count)
     })?;
-    Ok((Image { meta, records }, at, end.check))
+    Ok((Dataset { meta, records }, at, end.check))
 }
 
 /// Reads and converts a backup; `None` if it is not from version 0.2.0.

@@ -92,7 +92,7 @@ pub(super) enum Unnamed {
 
 /// A whole registry.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-pub(super) struct Image {
+pub(super) struct Dataset {
     pub(super) meta: Meta,
     pub(super) records: BTreeMap<Serial, Record>,
 }

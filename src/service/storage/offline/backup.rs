@@ -182,9 +182,9 @@ pub fn backup(data_dir: &Path, to: &Path) -> Result<Backup, StorageError> {
             (old.identity.cluster, (old.into_registry()?, at))
         }
     };
-    let image = registry.image();
-    let header = snapshot::Header { cluster, at, meta: image.meta.clone() };
-    snapshot::fill(&*draft.file, &header, &image.records, files::WritePace::FULL)
+    let dataset = registry.dataset();
+    let header = snapshot::Header { cluster, at, meta: dataset.meta.clone() };
+    snapshot::fill(&*draft.file, &header, &dataset.records, files::WritePace::FULL)
         .map_err(naming(to))?;
     draft.finish()
 }

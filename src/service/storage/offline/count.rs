@@ -12,7 +12,7 @@ pub(super) struct RecordCount {
 impl RecordCount {
     pub(super) fn of(registry: &Registry) -> Self {
         let mut count = Self::default();
-        registry.image().records.iter().for_each(|(_, record)| count.add(record));
+        registry.dataset().records.iter().for_each(|(_, record)| count.add(record));
         count
     }
 

@@ -23,7 +23,7 @@ use crate::{
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
         runtime,
     },
-    registry::{Command, Image, Proposal, Rules},
+    registry::{Command, Dataset, Proposal, Rules},
     storage::{
         StorageError,
         data_dir::{self, Identity},
@@ -76,7 +76,7 @@ pub fn restore(
     end_sessions(&mut registry);
     // Nodes return as soon as the instance serves. Under the backup's rules, a node whose room's
     // token is newer than the backup could be admitted among strangers.
-    let commands = vec![Command::Raise { rules: Rules::NEWEST }];
+    let commands = vec![Command::UpgradeRules { rules: Rules::NEWEST }];
     registry.apply(&Proposal { at: registry.now(), batch: None, commands });
     registry.leave_history_at(clock::unix_milliseconds());
     let random = || runtime::random().map_err(files::failed("generate an id for", data_dir));
@@ -85,9 +85,9 @@ pub fn restore(
     let identity = found(&RealDisk, data_dir, identity, at.last_log_id, member, |store, at| {
         let index = at.last_log_id.map_or(0, |entry| entry.index);
         registry.members_changed(index, [(node, Some(store))]);
-        let mut image = registry.image().clone();
-        image.meta.history = Some(history);
-        image
+        let mut dataset = registry.dataset().clone();
+        dataset.meta.history = Some(history);
+        dataset
     })?;
     Ok(Restoration { data_dir: data_dir.to_path_buf(), identity, backup })
 }
@@ -126,7 +126,7 @@ pub(in crate::storage) fn found(
     identity: Identity,
     last: Option<LogId>,
     member: Member,
-    registry: impl FnOnce(StoreId, &SnapshotMeta) -> Image,
+    registry: impl FnOnce(StoreId, &SnapshotMeta) -> Dataset,
 ) -> Result<Identity, StorageError> {
     let not_empty = || {
         let what = "is not empty, and nothing is overwritten; name a new directory by --data-dir";

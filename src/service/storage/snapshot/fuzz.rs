@@ -12,7 +12,7 @@ use super::{
 use crate::{
     base::codec::{self, Undecodable},
     fuzz::Target,
-    registry::{Image, Meta, Record, Registry, Serial, Table},
+    registry::{Dataset, Meta, Record, Registry, Serial, Table},
     storage::{
         error::Unusable,
         raft_codec::Coded,
@@ -96,7 +96,7 @@ fn snapshot() {
         let again = written(&header, &records);
         let (contents, same) = read(&again).expect("what was written is read");
         assert!(records == same && written(&contents.header, &same) == again);
-        Registry::from_image(Image { meta: header.meta, records }).is_ok()
+        Registry::from_dataset(Dataset { meta: header.meta, records }).is_ok()
     });
 }
 

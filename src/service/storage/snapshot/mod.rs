@@ -38,7 +38,7 @@ use super::{
 };
 use crate::{
     base::{ids::ClusterId, mutex},
-    registry::{Image, Record, Registry, Serial, Table},
+    registry::{Dataset, Record, Registry, Serial, Table},
     storage::raft_types::SnapshotMeta,
 };
 
@@ -134,9 +134,9 @@ pub(super) fn load(
     let found = format::read(&mut in_sequence(file)?, cluster, |some| {
         records.append(some.into_iter().collect());
     })?;
-    let image = Image { meta: found.header.meta, records };
+    let dataset = Dataset { meta: found.header.meta, records };
     let registry =
-        Registry::from_image(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
+        Registry::from_dataset(dataset).map_err(|error| Unusable::Damaged(error.to_string()))?;
     Ok(LoadedSnapshot { registry, at: found.header.at, check: found.check })
 }
 
@@ -249,13 +249,13 @@ impl SnapshotDir {
     pub(super) fn write(
         &self,
         at: &SnapshotMeta,
-        image: &Image,
+        dataset: &Dataset,
     ) -> Result<SnapshotFile, DiskFault> {
         let draft = files::draft_of(&path_of(&self.path, at));
         let file = files::create_draft(&*self.disk, &draft)?;
-        let header = Header { cluster: self.cluster, at: at.clone(), meta: image.meta.clone() };
-        fill(&*file, &header, &image.records, WritePace::GENTLE)?;
-        let records = u64::try_from(image.records.len()).expect("a table's length fits 64 bits");
+        let header = Header { cluster: self.cluster, at: at.clone(), meta: dataset.meta.clone() };
+        fill(&*file, &header, &dataset.records, WritePace::GENTLE)?;
+        let records = u64::try_from(dataset.records.len()).expect("a table's length fits 64 bits");
         let bytes = file.size()?;
         let (cluster, meta) = (self.cluster, at.clone());
         self.publish(SnapshotFile { path: draft, file, cluster, meta, records, bytes })

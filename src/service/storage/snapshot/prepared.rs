@@ -19,7 +19,7 @@ use super::{Header, SnapshotDir, SnapshotFile, WRITE_BYTES, format};
 use crate::{
     base::{clock, log, mutex, runtime::spawn_blocking},
     platform,
-    registry::Image,
+    registry::Dataset,
     storage::{
         disk::{
             Disk,
@@ -82,14 +82,15 @@ impl SnapshotDir {
     pub(in crate::storage) async fn prepare(
         &self,
         at: SnapshotMeta,
-        image: Image,
+        dataset: Dataset,
     ) -> Result<Arc<PreparedSnapshot>, BackupFault> {
         let (dir, wanted) = (self.clone(), Arc::new(()));
         let is_wanted = Arc::downgrade(&wanted);
         // If the free space is unknown, a full disk still fails the write.
         let free = |path: &Path| platform::disk::size(path).ok().map(|disk| disk.free);
         self.wait().await;
-        let written = spawn_blocking(move || dir.write_within(at, &image, &free, is_wanted)).await;
+        let written =
+            spawn_blocking(move || dir.write_within(at, &dataset, &free, is_wanted)).await;
         written.map_err(files::failed("write into", &self.path))?
     }
 
@@ -97,7 +98,7 @@ impl SnapshotDir {
     pub(in crate::storage) fn write_within(
         &self,
         at: SnapshotMeta,
-        image: &Image,
+        dataset: &Dataset,
         free: &dyn Fn(&Path) -> Option<u64>,
         is_wanted: Weak<()>,
     ) -> Result<Arc<PreparedSnapshot>, BackupFault> {
@@ -105,7 +106,7 @@ impl SnapshotDir {
         let path = files::draft_of(&self.path.join(format!("backup-{number}")));
         let removal = RemovedOnDrop { disk: Arc::clone(&self.disk), path: path.clone() };
         let file = files::create_draft(&*self.disk, &path)?;
-        let header = Header { cluster: self.cluster, at, meta: image.meta.clone() };
+        let header = Header { cluster: self.cluster, at, meta: dataset.meta.clone() };
         let mut out = SpaceGuard {
             cursor: Cursor::new(&*file)?.paced(WritePace::GENTLE),
             free: &|| free(&self.path),
@@ -113,13 +114,13 @@ impl SnapshotDir {
             written: 0,
             shortage: None,
         };
-        if let Err(error) = format::write(&mut out, &header, &image.records) {
+        if let Err(error) = format::write(&mut out, &header, &dataset.records) {
             return Err(match out.shortage {
                 Some(free) => BackupFault::NoSpace { free },
                 None => files::failed("write", &path)(error).into(),
             });
         }
-        let (bytes, records) = (out.written, image.records.len() as u64);
+        let (bytes, records) = (out.written, dataset.records.len() as u64);
         // Some file systems report a lack of space only now.
         file.sync()?;
         let (cluster, meta) = (self.cluster, header.at);

@@ -278,10 +278,10 @@ async fn a_snapshot_is_a_backup() {
     assert_eq!(restored.backup.applied, Some(30));
     let dir = DataDir::open(&new, NEW_NODE, None).unwrap();
     let found = restore(&dir, ends(Some(31), 31)).unwrap();
-    let mut upgraded = Registry::from_image(model.history[&Some(30)].clone()).unwrap();
-    let commands = vec![Command::Raise { rules: crate::registry::Rules::NEWEST }];
+    let mut upgraded = Registry::from_dataset(model.history[&Some(30)].clone()).unwrap();
+    let commands = vec![Command::UpgradeRules { rules: crate::registry::Rules::NEWEST }];
     upgraded.apply(&Proposal { at: upgraded.now(), batch: None, commands });
-    assert!(found.registry.image().records == upgraded.image().records);
+    assert!(found.registry.dataset().records == upgraded.dataset().records);
     assert_ne!(dir.cluster_id(), DataDir::open(base.path(), NODE, None).unwrap().cluster_id());
 }
 

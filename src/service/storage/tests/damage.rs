@@ -170,7 +170,7 @@ async fn every_damage_of_a_snapshot_is_seen() {
         assert_eq!(file.with_extension("snap.bad").exists(), harm != Harm::Delete);
 
         // A newly written snapshot is enough for the next start, even without the image.
-        let (at, image) = (restored.at.clone(), restored.registry.image().clone());
+        let (at, image) = (restored.at.clone(), restored.registry.dataset().clone());
         restored.snapshots.write(&at, &image).unwrap();
         drop(restored);
         fs::remove_dir_all(dir.registry_dir()).unwrap();

@@ -69,7 +69,7 @@ async fn a_backup_of_version_0_2_0_is_restored_as_a_new_history() {
         let member = Member { store: Some(store), ..Member::at("here:1") };
         assert_eq!(members, [(&NEW_NODE.0, &member)]);
         assert_eq!((registry.totals().asks, registry.totals().peers), (2, 1));
-        let answers = registry.image().records.iter();
+        let answers = registry.dataset().records.iter();
         assert_eq!(answers.filter(|(_, one)| matches!(one, Record::Answer(_))).count(), 2);
     }
     assert_eq!(histories.len(), 2, "each restoration is a history of its own");
@@ -114,7 +114,8 @@ fn entries(store: StoreId) -> Vec<Entry> {
         vec![BTreeSet::from([NODE.0])],
         BTreeMap::from([(NODE.0, member)]),
     );
-    let begin = vec![Command::Found { history: HISTORY }, Command::SetPolicy(Policy::default())];
+    let begin =
+        vec![Command::SetHistoryId { history: HISTORY }, Command::SetPolicy(Policy::default())];
     let begin = Proposal { at: Timestamp(0), batch: None, commands: begin };
     let first = [EntryPayload::Membership(members.unwrap()), EntryPayload::Normal(begin)];
     let others = (0..ENTRIES - 2).map(|index| entry(index).payload);
@@ -208,7 +209,7 @@ fn golden_bytes_of_entries_and_records() {
     for entry in entries(StoreId(7)) {
         storage::state_machine::apply_to(&mut registry, &mut at, entry);
     }
-    page.holds("meta", &registry.image().meta);
+    page.holds("meta", &registry.dataset().meta);
     page.holds("position", &Coded(at));
     page.close();
 }

@@ -52,14 +52,14 @@ pub(super) fn commands() -> Vec<(&'static str, Command)> {
         ("set-policy", Command::SetPolicy(Policy::default())),
         ("start", Command::Start { instance, incarnation }),
         ("tick", Command::Tick),
-        ("found", Command::Found { history: HistoryId(0x1234) }),
-        ("raise", Command::Raise { rules: Rules::FIRST }),
+        ("found", Command::SetHistoryId { history: HistoryId(0x1234) }),
+        ("raise", Command::UpgradeRules { rules: Rules::FIRST }),
         ("sign-in", Command::SignIn(Box::new(sign_in()))),
         ("lose", Command::Lose { session, part: Part::Head, link: Serial(700) }),
         ("leave", Command::Leave { session }),
-        ("count", Command::Count { session }),
-        ("set-terms", Command::SetTerms(Box::new(terms()))),
-        ("drop-terms", Command::DropTerms { chain: terms().chain }),
+        ("count", Command::QueryStatus { session }),
+        ("set-terms", Command::SetJoinPolicy(Box::new(terms()))),
+        ("drop-terms", Command::DeleteJoinPolicy { chain: terms().chain }),
     ]
 }
 
@@ -494,7 +494,10 @@ fn golden_bytes_of_version_8() {
         ("order-ban", BackEndAction::Ban { target, reason: reason(), ban_ms: 60_000 }),
         ("order-unban", BackEndAction::Unban(BanTarget::Client(client))),
     ] {
-        page.holds(name, &Command::Order(Box::new(BackEndCommand::new(chain.clone(), 77, action))));
+        page.holds(
+            name,
+            &Command::BackEnd(Box::new(BackEndCommand::new(chain.clone(), 77, action))),
+        );
     }
     let access = TokenAccess::Granted { user, size: None };
     let request = CheckedSignIn { grants, ..CheckedSignIn::new(sign_in(), None, access) };
@@ -516,7 +519,7 @@ fn golden_bytes_of_version_7() {
     page.holds("record-account-with-keys", &(Serial(300), Record::Account(account)));
     let strict = Box::new(JoinPolicy { is_strict: true, ..terms() });
     page.holds("record-terms-strict", &(Serial(301), Record::Terms(strict.clone())));
-    page.holds("set-terms-strict", &Command::SetTerms(strict));
+    page.holds("set-terms-strict", &Command::SetJoinPolicy(strict));
     page.holds("set-issuer", &Command::SetIssuer(seed));
     let request = Box::new(IdentifiedSignIn::new(sign_in(), keys));
     page.holds("sign-in-with-keys", &Command::SignInWithKeys(request));
@@ -629,7 +632,7 @@ fn golden_bytes_of_version_4() {
     let terms = Box::new(JoinPolicy { requires_encryption: true, ..terms() });
     for (name, command) in [
         ("sign-in", Command::SignIn(Box::new(request))),
-        ("set-terms", Command::SetTerms(terms.clone())),
+        ("set-terms", Command::SetJoinPolicy(terms.clone())),
         (
             "signal",
             Command::Signal(Box::new(LinkSignal::new(session(), part, link, "data".into()))),

@@ -89,7 +89,7 @@ async fn entries_go_on_while_the_image_hangs_and_it_catches_up() {
     assert_eq!((pulse.pending(), pulse.stuck()), (None, None));
 
     // The image now equals the registry.
-    let all = site.stores.view.image();
+    let all = site.stores.view.dataset();
     let Site { stores, .. } = site;
     drop(stores);
     sleep(Duration::from_secs(1)).await;
@@ -97,7 +97,7 @@ async fn entries_go_on_while_the_image_hangs_and_it_catches_up() {
     let found = dir.image_store().open().unwrap();
     let FoundImage::Intact(intact) = found else { panic!("{found:?}") };
     assert_eq!(intact.at.last_log_id.map(|last| last.index), Some(all.0));
-    assert!(*intact.registry.image() == all.1, "it differs from the registry");
+    assert!(*intact.registry.dataset() == all.1, "it differs from the registry");
 }
 
 #[tokio::test(start_paused = true)]

@@ -62,7 +62,7 @@ async fn position_and_members_survive_a_restart() {
     assert!(soon(progress.reaches(4)).await);
     assert_eq!(
         view.read(|registry| registry.now()),
-        view.read(|registry| registry.image().meta.now)
+        view.read(|registry| registry.dataset().meta.now)
     );
     assert_eq!(*view.next_deadline().borrow(), None);
     drop((machine, dir));
@@ -185,7 +185,7 @@ async fn an_installed_snapshot_replaces_registry_and_image() {
     machine.install_snapshot(&meta, received).await.unwrap();
 
     assert_eq!(machine.applied_state().await.unwrap().0, Some(log_id(79)));
-    view.read(|registry| assert_eq!(*registry.image(), model.image));
+    view.read(|registry| assert_eq!(*registry.dataset(), model.image));
     let point = DigestPoint { entry: 79, digest: digest(&model.image) };
     assert_eq!(view.digests().points, [point], "the points before were of another registry");
     assert_eq!(machine.get_current_snapshot().await.unwrap().unwrap().meta, meta);
@@ -198,7 +198,7 @@ async fn an_installed_snapshot_replaces_registry_and_image() {
     let mut dir = DataDir::open(taken.path(), NODE, None).unwrap();
     let ((mut machine, view, _), _effects) = open(&mut dir, ends(Some(79), 80));
     assert_eq!(machine.applied_state().await.unwrap().0, Some(log_id(80)));
-    view.read(|registry| assert_eq!(registry.image().records, model.image.records));
+    view.read(|registry| assert_eq!(registry.dataset().records, model.image.records));
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn applying_stops_at_an_unsupported_rules_version() {
     let opened = StateMachine::open_with(&mut dir, LogEnds::default(), snapshots, options);
     let (mut machine, view, _) = opened.unwrap();
     let raise = |rules| {
-        let commands = vec![Command::Tick, Command::Raise { rules }];
+        let commands = vec![Command::Tick, Command::UpgradeRules { rules }];
         EntryPayload::Normal(Proposal { at: Timestamp(5), batch: None, commands })
     };
     apply(&mut machine, vec![entry(0, nothing()), entry(1, raise(Rules::NEWEST))]).await;

@@ -39,7 +39,7 @@ use crate::{
     },
     fuzz::TestRng,
     registry::{
-        Answer, Caller, Client, ConnectionState, Image, Past, Peer, PendingRequest, Record,
+        Answer, Caller, Client, ConnectionState, Dataset, Past, Peer, PendingRequest, Record,
         Request, Serial, Side,
     },
     storage::raft_types::{LogId, SnapshotMeta, TypeConfig},
@@ -51,15 +51,15 @@ const NODE: InstanceId = InstanceId(1);
 /// A registry that changes randomly with each entry, and all its past states.
 struct Model {
     random: TestRng,
-    image: Image,
+    image: Dataset,
     at: SnapshotMeta,
     /// The registry after each entry; `None` is before the first.
-    history: BTreeMap<Option<u64>, Image>,
+    history: BTreeMap<Option<u64>, Dataset>,
 }
 
 impl Model {
     fn new(random: TestRng) -> Self {
-        let image = Image::default();
+        let image = Dataset::default();
         let history = BTreeMap::from([(None, image.clone())]);
         Self { random, image, at: SnapshotMeta::default(), history }
     }
@@ -99,13 +99,13 @@ impl Model {
         let index = restored.at.last_log_id.map(|last| last.index);
         let was = self.history.get(&index);
         // Avoid `assert_eq`, which would print two whole registries.
-        assert!(was == Some(restored.registry.image()), "{context}: wrong at entry {index:?}");
+        assert!(was == Some(restored.registry.dataset()), "{context}: wrong at entry {index:?}");
     }
 }
 
 /// The registry after an entry, and the records that the entry changed.
 struct Step {
-    image: Image,
+    image: Dataset,
     at: SnapshotMeta,
     changed: Vec<Serial>,
 }
@@ -209,7 +209,7 @@ impl Writing {
         let metrics = Metrics::new();
         let unsaved = DirtyPages::new(image.is_some(), metrics.image_given_up.clone());
         let last = at.last_log_id;
-        let step = Step { image: registry.image().clone(), at, changed: Vec::new() };
+        let step = Step { image: registry.dataset().clone(), at, changed: Vec::new() };
         let followed = Arc::new(Mutex::new((step, unsaved)));
         let shared = Arc::clone(&followed);
         let source = Box::new(move || {

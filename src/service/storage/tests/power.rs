@@ -354,7 +354,7 @@ fn fill(disk: &SimDisk) -> Result<Identity, StorageError> {
     }
     let cluster = ClusterId(7);
     let identity = Identity { cluster, seal: cluster, node: NODE, initialised: true, store: None };
-    let image = |_, _: &SnapshotMeta| registry.image().clone();
+    let image = |_, _: &SnapshotMeta| registry.dataset().clone();
     crate::storage::offline::restore::found(
         disk,
         Path::new(DIR),

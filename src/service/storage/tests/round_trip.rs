@@ -23,7 +23,7 @@ async fn an_image_comes_back_as_it_was() {
     assert_eq!(restored.at, model.at);
     assert!(restored.image.is_some(), "restored from the image");
     model.assert_was(&restored, "reopened");
-    assert!(restored.registry.image().records.len() > 100, "the test wrote something");
+    assert!(restored.registry.dataset().records.len() > 100, "the test wrote something");
     assert_eq!(restored.snapshots.current().unwrap().meta().last_log_id, Some(log_id(100)));
 }
 
@@ -65,7 +65,7 @@ async fn a_stamp_may_grow_over_several_values_and_shrink_again() {
         else {
             panic!("not intact with {instances} instances");
         };
-        assert_eq!(intact.registry.image().meta, expected);
+        assert_eq!(intact.registry.dataset().meta, expected);
     }
 }
 
@@ -98,7 +98,7 @@ async fn a_page_may_grow_over_several_values_and_shrink_again() {
         let store = sled_store(&dir, image::Options::default());
         let found = store.open().unwrap();
         let FoundImage::Intact(intact) = found else { panic!("{found:?}") };
-        assert!(intact.registry.image().records == model.image.records);
+        assert!(intact.registry.dataset().records == model.image.records);
     }
 }
 

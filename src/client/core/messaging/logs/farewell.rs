@@ -25,7 +25,7 @@ use crate::{
         ids::{MemberId, MemberIdExt as _},
         limits::LINK_DELIVERY_TIMEOUT,
     },
-    wire::{farewell::FarewellNews, multicast::MessageLogId},
+    wire::{delivery::MessageLogId, farewell::FarewellNews},
 };
 
 /// A message that a farewell has named, and that this node may have missed.

@@ -67,9 +67,9 @@ use crate::{
     client::{core::channel::LinkId, node_event::NodeEvent},
     wire::{
         certificate::MemberCertificate,
+        delivery::{ControlFrame, EntryFrame, LogOffset, MessageKind, MessageLogId},
         direct::LogLength,
         farewell::FarewellNews,
-        multicast::{ControlFrame, EntryFrame, LogOffset, MessageKind, MessageLogId},
         presence::{PresenceReply, PresenceRequest},
     },
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::Bound};
 
-use crate::wire::multicast::MessageLogId;
+use crate::wire::delivery::MessageLogId;
 
 /// A set of logs with pending work, which are served in turn.
 #[derive(Debug, Default)]

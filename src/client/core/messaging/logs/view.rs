@@ -7,7 +7,7 @@ use crate::{
         ids::{MemberId, Part, PartExt as _, Sides},
         limits::RELIABLE_BYTES_MAX,
     },
-    wire::multicast::MessageLogId,
+    wire::delivery::MessageLogId,
 };
 
 const MIB: usize = 1 << 20;

@@ -28,11 +28,11 @@ use crate::{
     client::core::channel::FrameLinks,
     wire::{
         certificate::MemberCertificate,
+        delivery::{MessageKind, MessageLogId},
         direct::{
             LogLength, MessageNumber, MessageOrder, is_envelope_start, is_withdrawal,
             number_in_barrier,
         },
-        multicast::{MessageKind, MessageLogId},
     },
 };
 

@@ -24,8 +24,8 @@ use crate::{
     client::core::channel::LinkId,
     wire::{
         certificate::MemberCertificate,
+        delivery::MessageLogId,
         direct::{LogLength, MessageNumber, MessageOrder},
-        multicast::MessageLogId,
     },
 };
 

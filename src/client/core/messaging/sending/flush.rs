@@ -5,8 +5,8 @@ use super::{super::transport::MessageTransport, OutgoingMessages};
 use crate::{
     base::ids::MemberId,
     wire::{
+        delivery::ADDRESSEE_MAX,
         direct::{LogLength, MessageNumber},
-        multicast::ADDRESSEE_MAX,
     },
 };
 

@@ -31,8 +31,8 @@ use crate::{
     base::{clock::Instant, ids::MemberId},
     client::core::{bound::TableBound, channel::FrameLinks},
     wire::{
+        delivery::{ADDRESSEE_MAX, MessageKind},
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
-        multicast::{ADDRESSEE_MAX, MessageKind},
     },
 };
 

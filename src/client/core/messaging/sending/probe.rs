@@ -10,8 +10,8 @@ use crate::{
     base::ids::MemberId,
     client::core::channel::FrameLinks,
     wire::{
+        delivery::{ADDRESSEE_MAX, MessageKind, MessageLogId},
         direct::{MessageNumber, encode_barrier, encode_probe},
-        multicast::{ADDRESSEE_MAX, MessageKind, MessageLogId},
     },
 };
 

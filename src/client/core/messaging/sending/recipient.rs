@@ -23,11 +23,11 @@ use crate::{
     base::{ids::MemberId, log},
     client::core::channel::{FrameLinks, LinkId, OpenLink, OutStream},
     wire::{
+        delivery::{CHUNK_BYTES, MessageKind, MessageLogId},
         direct::{
             DirectAck, DirectFrame, LogLength, MessageNumber, MessageOrder, encode_withdrawal,
             split_envelope,
         },
-        multicast::{CHUNK_BYTES, MessageKind, MessageLogId},
     },
 };
 

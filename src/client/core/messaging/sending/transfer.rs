@@ -11,7 +11,7 @@ use super::super::{
     timing::{HISTORY_TIME, REFRESH_INTERVAL},
     transport::MessageTransport,
 };
-use crate::{base::ids::MemberId, wire::multicast::MessageLogId};
+use crate::{base::ids::MemberId, wire::delivery::MessageLogId};
 
 /// Whether a recipient is waited for. Each acknowledgement on a link resets it.
 #[derive(Debug, Default)]

@@ -29,8 +29,8 @@ use crate::{
         event::LinkPath,
     },
     wire::{
+        delivery::{EntryFrame, MessageLogId},
         mesh::{FanOutFrame, NeighbourReport, ReportedNeighbour, SMALL_ROOM_MAX},
-        multicast::{EntryFrame, MessageLogId},
     },
 };
 

@@ -47,9 +47,9 @@ use crate::{
     },
     client::core::channel::{FrameChannel, FrameLinks, LinkId},
     wire::{
+        delivery::EntryFrame,
         entry_stream::EntryStreamFrame,
         mesh::{FanOutFrame, SMALL_MESSAGE_BYTES_MAX},
-        multicast::EntryFrame,
     },
 };
 

@@ -29,10 +29,10 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
+        delivery::{EntryFrame, MessageLogId},
         direct::{ControlStreamFrame, DirectAck, MessageNumber, MessageOrder},
         entry_stream::EntryStreamFrame,
         mesh::{FanOutFrame, NeighbourReport},
-        multicast::{EntryFrame, MessageLogId},
         tree::TreeFrame,
     },
 };

@@ -26,7 +26,7 @@ use crate::{
         core::{bound::TableBound, channel::LinkId},
         event::LinkPath,
     },
-    wire::{mesh::SMALL_ROOM_MAX, multicast::MessageLogId, tree::TreeFrame},
+    wire::{delivery::MessageLogId, mesh::SMALL_ROOM_MAX, tree::TreeFrame},
 };
 
 /// The most senders that have a tree. The idlest tree makes room for another.

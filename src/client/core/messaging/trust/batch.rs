@@ -9,8 +9,8 @@ use crate::{
     client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
+        delivery::{EntryFrame, LogOffset, MessageLogId},
         entry_stream::EntryStreamFrame,
-        multicast::{EntryFrame, LogOffset, MessageLogId},
         signed::{ChunkDigest, SignedBatch, chunk_digest},
     },
 };

@@ -16,8 +16,8 @@ use crate::{
     client::core::bound::TableBound,
     wire::{
         certificate::MemberCertificate,
+        delivery::MessageLogId,
         direct::{MessageNumber, MessageOrder},
-        multicast::MessageLogId,
         routed::SignedDatagram,
     },
 };

@@ -21,11 +21,11 @@ use crate::{
     client::core::{bound::TableBound, random::CoreRandom},
     wire::{
         certificate::{MemberCertificate, signing_context},
+        delivery::MessageLogId,
         direct::{
             ENVELOPE_BYTES, ENVELOPE_HEAD_BYTES, EnvelopeHead, MessageOrder, SEALED_HEADER_BYTES,
             SealedHeader,
         },
-        multicast::MessageLogId,
     },
 };
 

@@ -12,13 +12,13 @@ use crate::{
     base::{clock, ids::MemberIdExt as _, limits::UNRELIABLE_BYTES_MAX},
     fuzz::Target,
     wire::{
+        delivery::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind, MessageLogId},
         direct::{
             ControlStreamFrame, DirectAck, DirectFrame, MessageNumber, MessageOrder,
             encode_barrier, number_in_barrier,
         },
         entry_stream::EntryStreamFrame,
         frames::FrameDecoder,
-        multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageKind, MessageLogId},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
         signed::{SignedBatch, chunk_digest},
     },

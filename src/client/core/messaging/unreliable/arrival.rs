@@ -14,8 +14,8 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
+        delivery::MessageKind,
         mesh::MeshDatagram,
-        multicast::MessageKind,
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
     },
 };

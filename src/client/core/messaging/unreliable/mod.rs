@@ -33,8 +33,8 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
+        delivery::{ADDRESSEE_MAX, MessageKind},
         mesh::MeshDatagram,
-        multicast::{ADDRESSEE_MAX, MessageKind},
         routed::{DatagramPiece, RoutedDatagram, SignedDatagram},
     },
 };

@@ -17,7 +17,7 @@ use crate::{
         ids::{MemberId, MemberIdExt as _, Part},
     },
     client::core::{Core, LossTally, NodeSettings, random::RandomSource},
-    wire::multicast::{CHUNK_BYTES, EntryFrame, HoleCause, LogOffset, MessageLogId},
+    wire::delivery::{CHUNK_BYTES, EntryFrame, HoleCause, LogOffset, MessageLogId},
 };
 
 fn tight_core(settings: NodeSettings, now: Instant, rng: RandomSource) -> Core {

@@ -15,9 +15,9 @@ use crate::{
         channel::{FrameLinks as _, OutStream},
     },
     wire::{
+        delivery::{EntryFrame, LogOffset, MessageKind},
         entry_stream::EntryStreamFrame,
         mesh::FanOutFrame,
-        multicast::{EntryFrame, LogOffset, MessageKind},
     },
 };
 

@@ -206,7 +206,7 @@ impl Program {
             return self.handle(Input::Unreliable { to: None, bytes: b"unreliable" }, at);
         }
         let Act::Send { to: member, bytes } = act else {
-            let (mark, departed) = (self.core.multicast_mark(), self.departed.clone());
+            let (mark, departed) = (self.core.end_to_end_mark(), self.departed.clone());
             self.call = Some(OpenCall { act, mark, departed });
             return record.lives[self.life].begin_call(act, at);
         };
@@ -232,7 +232,7 @@ impl Program {
             self.core.abandon_queues();
         }
         let call = self.call.as_ref().filter(|_| self.core.is_running());
-        let is_flushed = call.is_some_and(|call| self.core.try_flush_multicast(call.mark));
+        let is_flushed = call.is_some_and(|call| self.core.try_flush_end_to_end(call.mark));
         self.losses.add(self.core.take_losses());
         let Some(call) = self.call.as_ref().filter(|_| is_flushed || is_closed) else {
             return false;

@@ -143,7 +143,7 @@ fn a_flush_reports_a_backlog_once_and_does_not_wait_for_its_recipient() {
     let (time, losses) = room.flush_to('c');
     assert!(time < 8 * SECOND && losses.not_confirmed == 2, "{time}: {losses:?}");
     assert_eq!(room.flush_to('c'), (0, LossTally::default()));
-    assert!(room.core('a').try_flush_multicast(2));
+    assert!(room.core('a').try_flush_end_to_end(2));
     room.pass(45 * SECOND);
     room.flush_all();
     assert!(room.losses[&'a'].not_confirmed == 2 && entry_bytes() < 50_000);

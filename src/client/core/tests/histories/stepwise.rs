@@ -79,7 +79,7 @@ impl Simulation {
     pub(super) fn flush_to(&mut self, to: char) -> (Millis, LossTally) {
         self.until(|room| room.program('a').is_idle());
         let to = self.id(to);
-        let mut flush = RecipientFlush::new(to, self.core('a').multicast_mark());
+        let mut flush = RecipientFlush::new(to, self.core('a').end_to_end_mark());
         let time = self.until(|room| room.core('a').try_flush_to(&mut flush));
         (time, self.core('a').take_recipient_losses().take(to))
     }

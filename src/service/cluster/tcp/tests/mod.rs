@@ -228,7 +228,7 @@ impl Node {
     /// Returns everything that is in the registry, to be compared.
     fn contents(&self) -> String {
         self.view.read(|registry| {
-            let records: Vec<_> = registry.image().records.iter().collect();
+            let records: Vec<_> = registry.dataset().records.iter().collect();
             format!("{records:?}")
         })
     }

@@ -49,7 +49,7 @@ pub(super) fn of_client(
     }));
     let may_expire = client.is_idle() || client.is_abandoned;
     let retained_until = client.forgotten_at(look.registry.policy()).filter(|_| may_expire);
-    let abandoned_until = client.abandoned_until(&look.registry.image().meta);
+    let abandoned_until = client.abandoned_until(&look.registry.dataset().meta);
     if let Some(at) = retained_until.into_iter().chain(abandoned_until).min() {
         let left = Age(at.ms_since(look.now));
         says.push(format!("Unless it sends another request, it expires in {left}."));

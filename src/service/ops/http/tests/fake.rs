@@ -36,7 +36,8 @@ pub(super) struct Fake {
 impl Fake {
     pub(super) fn new() -> Self {
         let mut story = story();
-        let (at, commands) = (story.registry.now(), vec![Command::Raise { rules: Rules::NEWEST }]);
+        let (at, commands) =
+            (story.registry.now(), vec![Command::UpgradeRules { rules: Rules::NEWEST }]);
         story.registry.apply(&Proposal { at, batch: None, commands });
         Self {
             story: Mutex::new(story),

@@ -163,7 +163,7 @@ impl<T> Forest<T> {
     /// Appends the tree that contains `other` to the tree that ends with `last`.
     pub(super) fn append(&mut self, last: Slot, other: Slot) {
         let right = self.root(other);
-        // Only a damaged image links a run with itself; the tree must not become a cycle.
+        // Only a damaged dataset links a run with itself; the tree must not become a cycle.
         if right != self.root(last) {
             let [left, _] = self.split(last);
             self.join([left, Some(right)], last);

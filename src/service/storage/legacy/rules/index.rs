@@ -9,7 +9,9 @@ use std::{
 use crate::{
     base::ids::{Endpoint, Part, PeerId, RepairId, SessionId, Timestamp, is_local},
     registry::Serial,
-    storage::legacy::types::{ConnectionState, Image, PendingRef, PendingRequest, Policy, Record},
+    storage::legacy::types::{
+        ConnectionState, Dataset, PendingRef, PendingRequest, Policy, Record,
+    },
 };
 
 /// The first [`PendingRef`] in order.
@@ -75,10 +77,10 @@ impl Index {
     /// Builds the index from the records. Gather timers, which remove unresponsive clients, are not
     /// stored, so clients with a waiting head are marked as unsettled, and `settle` recreates their
     /// timers.
-    pub(super) fn build(image: &Image) -> Self {
+    pub(super) fn build(dataset: &Dataset) -> Self {
         let mut index = Self::default();
-        for (serial, record) in &image.records {
-            for key in keys(*serial, record, &image.meta.policy) {
+        for (serial, record) in &dataset.records {
+            for key in keys(*serial, record, &dataset.meta.policy) {
                 index.set(*serial, &key, true);
             }
         }

@@ -11,7 +11,7 @@ mod index;
 mod repair;
 
 use self::index::{Index, Timer};
-use super::types::{Client, Command, ConnectionState, Image, Meta, PendingRef, Proposal, Record};
+use super::types::{Client, Command, ConnectionState, Dataset, Meta, PendingRef, Proposal, Record};
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, PeerId, SessionId, Timestamp},
     registry::Serial,
@@ -25,12 +25,12 @@ const PARTS: [Part; 2] = [Part::Tail, Part::Head];
 
 /// A registry that entries are applied to.
 pub(super) struct Replay {
-    pub(super) image: Image,
+    pub(super) image: Dataset,
     index: Index,
 }
 
 impl Replay {
-    pub(super) fn new(image: Image) -> Self {
+    pub(super) fn new(image: Dataset) -> Self {
         let mut replay = Self { index: Index::build(&image), image };
         replay.settle();
         replay

@@ -80,7 +80,7 @@ fn expected(backup: &str) -> Vec<Record> {
 }
 
 fn records(registry: &Registry) -> Vec<Record> {
-    registry.image().records.iter().map(|(_, record)| record.clone()).collect()
+    registry.dataset().records.iter().map(|(_, record)| record.clone()).collect()
 }
 
 #[track_caller]

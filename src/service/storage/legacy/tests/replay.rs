@@ -7,12 +7,12 @@ use crate::{
     storage::legacy::{
         self, convert,
         rules::Replay,
-        types::{self, Image, Proposal, decode},
+        types::{self, Dataset, Proposal, decode},
     },
 };
 
 /// Proposals, and the registry that the library of 0.2.0 had after applying them.
-type Trace = Vec<(Vec<Proposal>, Image)>;
+type Trace = Vec<(Vec<Proposal>, Dataset)>;
 
 fn traces() -> impl Iterator<Item = (PathBuf, Trace)> {
     let mut paths = files::list(&RealDisk, &fixture("")).unwrap();
@@ -24,7 +24,7 @@ fn traces() -> impl Iterator<Item = (PathBuf, Trace)> {
 #[test]
 fn the_replay_matches_the_traces_of_version_0_2_0() {
     for (path, trace) in traces() {
-        let mut replay = Replay::new(Image::default());
+        let mut replay = Replay::new(Dataset::default());
         for (step, (proposals, expected)) in trace.into_iter().enumerate() {
             proposals.into_iter().for_each(|proposal| replay.apply(proposal));
             assert_eq!(replay.image, expected, "{path:?}, step {step}");
@@ -45,7 +45,7 @@ fn every_registry_is_converted_with_all_its_records_and_links() {
             kept.retain(|_, it| !matches!(it, types::Record::Client(client) if client.is_out));
             let is_same = |new: &Registry| {
                 let is_kept = |(serial, old): (_, &types::Record)| {
-                    new.image().records.get(serial) == convert::record(old.clone()).as_ref()
+                    new.dataset().records.get(serial) == convert::record(old.clone()).as_ref()
                 };
                 kept.iter().map(|(serial, old)| (*serial, old)).all(is_kept)
             };
@@ -96,13 +96,15 @@ fn fuzz_records_and_proposals() {
     let trace = fs::read(fixture("rules.trace")).unwrap();
     let (mut rest, mut corpus) =
         (postcard::take_from_bytes::<usize>(&trace).unwrap().1, Vec::new());
-    while let Ok((_, after)) = postcard::take_from_bytes::<(Vec<Proposal>, Image)>(rest) {
+    while let Ok((_, after)) = postcard::take_from_bytes::<(Vec<Proposal>, Dataset)>(rest) {
         corpus.push(rest[..rest.len() - after.len()].to_vec());
         rest = after;
     }
     // The memory limit allows for serde, which preallocates up to 1 MiB for a list.
     Target::new("legacy", 4 << 20).with(corpus).run(2000, |input, _| {
-        let Ok((proposals, image)) = decode::<(Vec<Proposal>, Image)>(input) else { return false };
+        let Ok((proposals, image)) = decode::<(Vec<Proposal>, Dataset)>(input) else {
+            return false;
+        };
         let mut replay = Replay::new(image);
         proposals.into_iter().for_each(|proposal| replay.apply(proposal));
         convert::registry(replay.image).is_ok()

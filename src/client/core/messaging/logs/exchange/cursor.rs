@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     base::ids::Part,
-    wire::multicast::{ControlFrame, DoubtVerdict, LogOffset, LogProgress, MessageLogId},
+    wire::delivery::{ControlFrame, DoubtVerdict, LogOffset, LogProgress, MessageLogId},
 };
 
 /// A neighbour's position in a log, and the work that is pending for it there.

@@ -15,7 +15,7 @@ use std::{
 };
 
 use super::super::{LocalTime, store::StoredEntry, view::LogLimits};
-use crate::wire::multicast::{HoleCause, LogOffset, MessageLogId};
+use crate::wire::delivery::{HoleCause, LogOffset, MessageLogId};
 
 /// A range of a log that a node wants, without the entries that were sent before `since`.
 #[derive(Clone, Debug)]

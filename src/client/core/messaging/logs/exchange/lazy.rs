@@ -4,7 +4,7 @@
 use std::{collections::VecDeque, ops::Range, time::Duration};
 
 use super::super::{LocalTime, timing::TRANSIT_TIME};
-use crate::wire::multicast::LogOffset;
+use crate::wire::delivery::LogOffset;
 
 /// How long a neighbour has to report an entry, in addition to the round trip of its link. This
 /// covers the batching of its reports, and a retransmission on its link to the sender.

@@ -38,7 +38,7 @@ use super::{
 use crate::{
     base::{ids::Part, limits::LINK_DELIVERY_TIMEOUT},
     client::core::bound::TableBound,
-    wire::multicast::{ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageLogId},
+    wire::delivery::{ControlFrame, EntryFrame, HoleCause, LogOffset, LogProgress, MessageLogId},
 };
 
 /// The most logs in a summary. The neighbour sends any log that is left out from its start, and

@@ -17,7 +17,7 @@ use super::super::{
 };
 use crate::{
     base::ids::Sides,
-    wire::multicast::{LogOffset, MessageLogId},
+    wire::delivery::{LogOffset, MessageLogId},
 };
 
 /// The limit on buffered early entries, in bytes. Each entry is charged for its whole signed batch.

@@ -33,8 +33,8 @@ use crate::{
         log,
     },
     wire::{
+        delivery::{EntryFrame, LogOffset, MessageKind, MessageLogId},
         direct::LogLength,
-        multicast::{EntryFrame, LogOffset, MessageKind, MessageLogId},
     },
 };
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::super::{LocalTime, store::MessageStore, timing::REPAIR_TIME, view::NodeView};
-use crate::wire::multicast::{LogOffset, MessageLogId};
+use crate::wire::delivery::{LogOffset, MessageLogId};
 
 /// A large message of which some chunks, but not all, are in its log.
 #[derive(Debug)]

@@ -33,8 +33,8 @@ use crate::{
     },
     client::node_event::NodeEvent,
     wire::{
+        delivery::{LogOffset, MessageChunk, MessageKind},
         direct::LogLength,
-        multicast::{LogOffset, MessageChunk, MessageKind},
         signed::{BATCH_CHUNKS_MAX, chunk_digest},
     },
 };

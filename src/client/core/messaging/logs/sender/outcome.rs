@@ -18,7 +18,7 @@ use super::super::{
 use crate::{
     base::ids::MemberId,
     client::node_event::NodeEvent,
-    wire::multicast::{ADDRESSEE_MAX, LogOffset, add_run},
+    wire::delivery::{ADDRESSEE_MAX, LogOffset, add_run},
 };
 
 /// The most unmet messages that are tracked. Beyond it the oldest is counted as not confirmed, and

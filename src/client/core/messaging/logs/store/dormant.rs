@@ -17,7 +17,7 @@ use super::{
 use crate::{
     base::ids::MemberId,
     client::core::bound::TableBound,
-    wire::multicast::{LogOffset, MessageLogId},
+    wire::delivery::{LogOffset, MessageLogId},
 };
 
 /// The most logs that are kept. To make room, the log that has been idle longest is forgotten.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::LocalTime;
 use crate::{
     base::ids::{MemberId, Part},
-    wire::multicast::{LogOffset, MessageLogId},
+    wire::delivery::{LogOffset, MessageLogId},
 };
 
 /// A change to a log that concerns the receiver or the exchanges with the neighbours.

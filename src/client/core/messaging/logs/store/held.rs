@@ -8,7 +8,7 @@ use crate::{
         farewell::{HELD_MESSAGES_MAX, HeldMessage},
         ids::MemberId,
     },
-    wire::multicast::{HoleCause, MessageKind, MessageLogId},
+    wire::delivery::{HoleCause, MessageKind, MessageLogId},
 };
 
 /// The newest message of each log for all members, and for each recipient that has not confirmed

@@ -18,7 +18,7 @@ use std::{
 use super::super::{BatchProof, LocalTime, timing::HISTORY_TIME, view::NodeView};
 use crate::{
     base::ids::{MemberId, Part, Sides},
-    wire::multicast::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageLogId, add_run},
+    wire::delivery::{EntryFrame, HoleCause, LogOffset, MessageChunk, MessageLogId, add_run},
 };
 
 /// The memory that an entry is assumed to take in addition to its payload.

@@ -50,7 +50,7 @@ use crate::{
     },
     wire::{
         certificate::MemberCertificate,
-        multicast::{
+        delivery::{
             DoubtVerdict, HoleCause, LogOffset, MessageChunk, MessageKind, MessageLogId, add_run,
         },
     },
@@ -691,7 +691,7 @@ impl MessageStore {
         // The history is not checked against its own limit, because entries that have just become
         // stable can exceed that limit until the next step evicts them. Instead, the unstable bytes
         // plus the history's bytes must fit the two limits added together.
-        let entry_max = crate::wire::multicast::CHUNK_BYTES + ENTRY_OVERHEAD_BYTES;
+        let entry_max = crate::wire::delivery::CHUNK_BYTES + ENTRY_OVERHEAD_BYTES;
         let kept_max = view.limits.unstable + view.limits.history + entry_max;
         assert!(unstable + self.history_bytes <= kept_max);
         for (id, log) in &self.logs {

@@ -12,8 +12,8 @@ use super::{
     StoredEntry,
 };
 use crate::wire::{
+    delivery::{ADDRESSEE_MAX, MessageKind, MessageLogId},
     direct::{is_withdrawal, number_in_barrier},
-    multicast::{ADDRESSEE_MAX, MessageKind, MessageLogId},
 };
 
 /// The most bytes of notices, which is about 4,000 small notices. Beyond it the oldest is dropped.
@@ -107,8 +107,8 @@ mod tests {
     use crate::{
         base::ids::{MemberId, MemberIdExt as _},
         wire::{
+            delivery::{LogOffset, MessageChunk},
             direct::{MessageNumber, encode_barrier},
-            multicast::{LogOffset, MessageChunk},
         },
     };
 

@@ -455,7 +455,7 @@ mod tests {
             EntryFrame { log, sender, span, age: 0, chunk, cause, is_fetched }.encode(&mut hole);
         }
         let corpus = [CHUNK.to_vec(), control, hole];
-        Target::new("multicast", 1 << 20).with(corpus).run(5000, |input, _| {
+        Target::new("delivery", 1 << 20).with(corpus).run(5000, |input, _| {
             let (mut first, mut second) = (Vec::new(), Vec::new());
             let found = (entries(input).unwrap_or_default(), controls(input).unwrap_or_default());
             found.0.iter().for_each(|frame| frame.encode(&mut first));
