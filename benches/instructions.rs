@@ -96,7 +96,7 @@ fn compare() -> io::Result<bool> {
             String::new(),
             whole(each),
             before.map_or_else(|| "none".to_owned(), whole),
-            change.map_or_else(String::new, |change| format!("{:+.1} %", 100.0 * change)),
+            change.map_or_default(|change| format!("{:+.1} %", 100.0 * change)),
         ]);
     }
     table.print();

@@ -44,7 +44,7 @@ async fn main() {
                 whole(clients as f64),
                 milliseconds(took.as_secs_f64() * 1e3),
                 each(took.as_secs_f64() * 1e9),
-                bytes.map(|bytes| each(bytes as f64)).unwrap_or_default(),
+                bytes.map_or_default(|bytes| each(bytes as f64)),
             ]);
         }
     }

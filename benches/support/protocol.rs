@@ -56,7 +56,7 @@ pub(crate) fn read_link(message: &[u8]) -> Option<(Part, usize)> {
         ("tail", rest) => (Part::Tail, Part::Head, rest),
         _ => return None,
     };
-    let ip = rest.strip_prefix(r#"","ip":""#)?.strip_suffix(r#""}"#)?;
+    let ip = rest.strip_circumfix(r#"","ip":""#, r#""}"#)?;
     let [_, x, y, z] = ip.parse::<SocketAddrV4>().ok()?.ip().octets();
     let number = usize::from(x) << 16 | usize::from(y) << 8 | usize::from(z);
     (ip == socket(number, far_end.port()).to_string()).then_some((part, number))

@@ -589,6 +589,8 @@ pub(super) enum ConfigCommand {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use clap::CommandFactory as _;
 
     use super::*;
@@ -607,7 +609,7 @@ mod tests {
     fn room_is_accepted_wherever_chain_is() {
         for word in ["room", "chain"] {
             let list = command(&format!("{word} list"));
-            assert!(matches!(list, CliCommand::Chain(ChainCommand::List(_))));
+            assert_matches!(list, CliCommand::Chain(ChainCommand::List(_)));
             let CliCommand::Node(node) = command(&format!("node a --{word} blue")) else {
                 panic!("wrong command");
             };

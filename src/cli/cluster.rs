@@ -184,7 +184,7 @@ fn join_flags(status: &Status, id: InstanceId, address: &str) -> String {
 
 /// Returns the listen address for an advertised one. A host name cannot be bound.
 fn listen_address(address: &str) -> String {
-    let port = host_port::split(address).map_or(0, |(_, port)| port);
+    let port = host_port::split(address).map_or_default(|(_, port)| port);
     address.parse::<SocketAddr>().map_or(format!("[::]:{port}"), |address| address.to_string())
 }
 

@@ -19,7 +19,7 @@ pub(super) fn completions(shell: Shell) -> String {
     // clap_complete panics on a write error, so it does not get stdout.
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut Cli::command(), PROGRAM, &mut script);
-    String::from_utf8_lossy(&script).into_owned()
+    String::from_utf8_lossy_owned(script)
 }
 
 /// Returns one manual page for all commands. clap_mangen alone would write a page for each.

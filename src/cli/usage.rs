@@ -37,7 +37,7 @@ pub(super) fn describe(error: &clap::Error) -> String {
             Some(_) | None => format!("{argument} has no value; write it after a space or `=`"),
         },
         ErrorKind::ValueValidation => {
-            let why = error.source().map(ToString::to_string).unwrap_or_default();
+            let why = error.source().map_or_default(ToString::to_string);
             if argument.starts_with("--") { format!("{argument}: {why}") } else { why }
         }
         ErrorKind::ArgumentConflict => {

@@ -20,7 +20,7 @@ const EVENT_BYTES_MAX: usize = 1024 * 1024;
 
 /// Runs until it is interrupted or refused, unless no instance serves it at first.
 pub(super) fn run(args: &WatchArgs, sources: &Sources) -> Result<(), Failure> {
-    let query = args.name.as_ref().map(|name| format!("?chain={name}")).unwrap_or_default();
+    let query = args.name.as_ref().map_or_default(|name| format!("?chain={name}"));
     let (mut last_id, mut has_begun) = (String::new(), false);
     loop {
         // Anew in each round, because names may have moved, and a token may have been renewed.
@@ -47,7 +47,7 @@ pub(super) fn run(args: &WatchArgs, sources: &Sources) -> Result<(), Failure> {
 /// Prints and removes the complete events.
 fn print_events(unread: &mut Vec<u8>, last_id: &mut String, is_json: bool) -> Result<(), Failure> {
     let foreign = || Failure::unavailable("the response is not the watch of an instance");
-    let end = unread.windows(2).rposition(|pair| pair == b"\n\n").map_or(0, |at| at + 2);
+    let end = unread.windows(2).rposition(|pair| pair == b"\n\n").map_or_default(|at| at + 2);
     let mut text = String::new();
     for line in String::from_utf8_lossy(&unread[..end]).lines() {
         if let Some(id) = line.strip_prefix("id:") {
@@ -63,7 +63,7 @@ fn print_events(unread: &mut Vec<u8>, last_id: &mut String, is_json: bool) -> Re
     if unread.len() > EVENT_BYTES_MAX {
         return Err(foreign());
     }
-    say_on(&text)?.then_some(()).ok_or_else(Failure::unread)
+    say_on(&text)?.ok_or_else(Failure::unread)
 }
 
 fn describe(event: WatchEvent) -> Option<String> {
@@ -74,7 +74,7 @@ fn describe(event: WatchEvent) -> Option<String> {
         WatchEvent::Listed => "* the list is complete; changes follow".to_owned(),
         WatchEvent::Joined { chain, member } | WatchEvent::Updated { chain, member } => {
             let RoomMember { id, user, name, data, .. } = member;
-            let user = user.map(|user| format!(", user {user:?}")).unwrap_or_default();
+            let user = user.map_or_default(|user| format!(", user {user:?}"));
             format!("{chain}: {id} {what}{user}, name {name:?}, data {data:?}")
         }
         WatchEvent::Left { chain, id, why } => format!("{chain}: {id} left ({why})"),

@@ -98,6 +98,8 @@ pub(super) fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::base::ids::{Part, PartExt as _};
 
@@ -109,7 +111,7 @@ mod tests {
             options.identity_with(&"x".repeat(64), "s".repeat(64), [0; 32])
         };
         assert!(identity(256).is_ok());
-        assert!(matches!(identity(MESSAGE_BYTES_MAX), Err(JoinFailed::TooMuch(_))));
+        assert_matches!(identity(MESSAGE_BYTES_MAX).err(), Some(JoinFailed::TooMuch(_)));
     }
 
     #[test]

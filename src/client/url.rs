@@ -275,7 +275,7 @@ pub(super) fn percent_decode(value: &str) -> String {
         bytes.push(escape.unwrap_or(b'%'));
         bytes.extend(piece.bytes().skip(if escape.is_some() { 2 } else { 0 }));
     }
-    String::from_utf8_lossy(&bytes).into_owned()
+    String::from_utf8_lossy_owned(bytes)
 }
 
 impl HostPort {

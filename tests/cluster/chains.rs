@@ -16,7 +16,7 @@ fn expect_repair(at: [&Service; 2], ids: [&str; 2], before: Member, after: Membe
 /// Repeats a linked client's CONNECT. Expects its neighbours' addresses and a closed connection.
 pub(super) fn expect_neighbours(at: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(at.chain(), member.connect());
-    let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
+    let tail = tail.map_or_default(|tail| told("tail", &tail.head()));
     assert_eq!(client.rest(), tail + &told("head", &head.tail()));
 }
 

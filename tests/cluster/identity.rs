@@ -295,7 +295,7 @@ fn another_instances_raft_log_fails_the_check_and_the_start() {
         let data = cluster.data_dir(id);
         let mut check = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
         let check = check.args(["check", "--data-dir"]).arg(data).env_clear().output().unwrap();
-        let found = String::from_utf8_lossy(&check.stdout).into_owned();
+        let found = String::from_utf8_lossy(&check.stdout);
         let under = |heading: &str| found.lines().find(|line| line.starts_with(heading)).unwrap();
         assert!(under("store:").contains("`raft` belongs to another data directory"), "{check:?}");
         assert!(under("image:").contains("whole"), "{check:?}");

@@ -59,7 +59,7 @@ fn rows() -> Vec<(Vec<String>, String)> {
     let page = read("deploy/RUNBOOK.md");
     let (_, section) = page.split_once("### Not ready").expect("the section is there");
     let (section, _) = section.split_once("\n### ").expect("another one follows");
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| ")?.strip_suffix(" |"));
+    let rows = section.lines().filter_map(|line| line.strip_circumfix("| ", " |"));
     let rows = rows.filter_map(|row| row.split_once(" | "));
     let quoted = |cell: &str| {
         let said = cell.split('`').skip(1).step_by(2).filter(|said| *said != "its ...");

@@ -44,8 +44,7 @@ impl Target {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus").join(name);
         let (mut corpus, mut words) = (Vec::new(), Vec::new());
         let mut paths: Vec<_> = fs::read_dir(folder)
-            .map(|files| files.map(|file| file.unwrap().path()).collect())
-            .unwrap_or_default();
+            .map_or_default(|files| files.map(|file| file.unwrap().path()).collect());
         paths.sort();
         for path in paths {
             let bytes = fs::read(&path).unwrap();

@@ -138,7 +138,7 @@ impl World {
     fn sign_in(&mut self, player: usize, named: &str, random: &mut TestRng) {
         let (expected, room) = self.predict(player, named);
         *self.outcomes.entry(expected).or_default() += 1;
-        let members = room.as_ref().map(|room| self.members(room)).unwrap_or_default();
+        let members = room.as_ref().map_or_default(|room| self.members(room));
         let request = self.request(player, named, random.pick(&[0, 0, 5_000]));
         let session = request.request.session;
         let outcome = self.apply(Command::SignInChecked(Box::new(request)));

@@ -540,7 +540,7 @@ impl World {
 
     fn compare(&mut self) {
         self.empty_since = self.clients.is_empty().then(|| self.empty_since.unwrap_or(self.now));
-        let empty_ms = self.empty_since.map_or(0, |since| self.now - since);
+        let empty_ms = self.empty_since.map_or_default(|since| self.now - since);
         if empty_ms >= RETENTION_MS {
             (self.is_closed, self.is_closed_by_moderator) = (self.is_held, false);
             let is_kept = self.is_written_by != (false, false) && empty_ms < RETENTION_MS + KEPT_MS;
@@ -554,7 +554,7 @@ impl World {
         assert_eq!(self.registry.totals().clients, self.clients.len() as u64);
         for client in self.clients.values() {
             let attributes = self.registry.attributes_of(Serial(client.id));
-            assert_eq!(attributes.map(|it| it.grants).unwrap_or_default(), client.grants);
+            assert_eq!(attributes.map_or_default(|it| it.grants), client.grants);
             let user = attributes.and_then(|it| it.user.as_deref()?.parse().ok());
             assert_eq!(
                 (user, attributes.and_then(|it| it.data.clone())),

@@ -107,7 +107,7 @@ fn read_request(stream: &TcpStream) -> io::Result<String> {
     let mut head = String::new();
     while reader.read_line(&mut head)? > 2 {}
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
-    reader.read_exact(&mut vec![0; length.map_or(0, |it| it.parse().unwrap())])?;
+    reader.read_exact(&mut vec![0; length.map_or_default(|it| it.parse().unwrap())])?;
     Ok(head.lines().next().unwrap_or_default().to_owned())
 }
 

@@ -56,7 +56,7 @@ fn expect_repair(service: &Service, before: Member, after: Member) {
 /// Repeats `member`'s CONNECT, and expects its neighbours' addresses and a closed connection.
 fn expect_neighbours(service: &Service, member: Member, tail: Option<Member>, head: Member) {
     let mut client = Client::say(service.chain(), member.connect());
-    let tail = tail.map(|tail| told("tail", &tail.head())).unwrap_or_default();
+    let tail = tail.map_or_default(|tail| told("tail", &tail.head()));
     assert_eq!(client.rest(), tail + &told("head", &head.tail()));
 }
 

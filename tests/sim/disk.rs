@@ -51,7 +51,7 @@ impl Durable {
     }
 
     pub(crate) fn truncate(&mut self, last: Option<LogId>) {
-        self.entries.split_off(&last.map_or(0, |last| last.index + 1));
+        self.entries.split_off(&last.map_or_default(|last| last.index + 1));
     }
 
     pub(crate) fn purge(&mut self, id: LogId) {

@@ -92,7 +92,7 @@ impl Health {
     /// Returns how long an instance's prober has been waiting for its current answer.
     pub(crate) fn wait_at(&self, id: InstanceId) -> Duration {
         let since = self.probers.get(&id).and_then(|prober| prober.since);
-        since.map_or(Duration::ZERO, |since| now() - since)
+        since.map_or_default(|since| now() - since)
     }
 
     /// Returns each subset of `healthy` that is a quorum, and whose instances all reach each other

@@ -54,7 +54,7 @@ struct Running {
 
 impl Running {
     fn ms(&self) -> u64 {
-        self.ran_ms + self.since_ms.map_or(0, |since| now_ms() - since)
+        self.ran_ms + self.since_ms.map_or_default(|since| now_ms() - since)
     }
 }
 
@@ -113,7 +113,7 @@ impl Leaders {
     ) -> Result<bool, String> {
         let (before, at) = (before.map(position), position(entry.log_id));
         let chain = before.and_then(|before| self.written.get(&before));
-        let chain = fold(chain.map_or(0, |chain| chain.digest), digest(&entry.fields()));
+        let chain = fold(chain.map_or_default(|chain| chain.digest), digest(&entry.fields()));
         if let Some(known) = self.written.get(&at) {
             let same = known.digest == chain;
             return if same { Ok(false) } else { Err(format!("S14: logs match: {boot:?} {at:?}")) };
@@ -134,7 +134,7 @@ impl Leaders {
         if is_new {
             self.check_completeness(leader, before)?;
             self.highest = self.highest.max(leader);
-            let ran = self.running.get(&boot.0).map_or(0, Running::ms);
+            let ran = self.running.get(&boot.0).map_or_default(Running::ms);
             self.first_wrote.insert(leader, ran);
         }
         Ok(is_new)
@@ -173,7 +173,7 @@ impl Leaders {
         let (leader, index) = position(id);
         let who = InstanceId(leader.1);
         let pauses = self.pauses.get(&who).copied().unwrap_or_default();
-        let ran = self.running.get(&who).map_or(0, Running::ms);
+        let ran = self.running.get(&who).map_or_default(Running::ms);
         let first = self.first_wrote.get(&leader).copied().unwrap_or_default();
         let baseline = self.baselines.entry(leader).or_insert_with(|| ClockBaseline {
             began_at_ms: registry.now().0,

@@ -205,7 +205,7 @@ impl Network {
 
     /// Returns how many bytes a route has carried since its bandwidth was limited.
     pub(crate) fn carried(&self, route: Route) -> u64 {
-        self.lock().lines.get(&route).map_or(0, |line| line.carried())
+        self.lock().lines.get(&route).map_or_default(|line| line.carried())
     }
 
     /// Returns how many connections these instances have opened, apart from probes.
@@ -228,7 +228,7 @@ impl Network {
     /// Whether a route is healthy: not cut, slow, impaired or firewalled.
     pub(crate) fn is_good(&self, route: Route) -> bool {
         let state = self.lock();
-        let most = state.delays.get(&route).map_or(0, |(_, most)| *most);
+        let most = state.delays.get(&route).map_or_default(|(_, most)| *most);
         let is_partial =
             state.impairments.contains_key(&route) || state.firewalls.contains_key(&route);
         !state.cut.contains(&route) && !is_partial && most <= GOOD_MS

@@ -434,7 +434,7 @@ impl State {
     /// Applies a newly committed entry to the reference registries.
     fn commit(&mut self, entry: &Entry) -> Result<(), String> {
         let index = entry.log_id.index;
-        let next = self.log.last_key_value().map_or(0, |(last, _)| last + 1);
+        let next = self.log.last_key_value().map_or_default(|(last, _)| last + 1);
         require(index == next, "S14: what is committed stays", || {
             format!("{index} is applied where {next} is next")
         })?;

@@ -227,7 +227,7 @@ impl Pipe {
 
     /// Returns the time since the arrival of the bytes that were read last.
     pub(crate) fn time_since_last_data(&self) -> Duration {
-        self.lock().last_arrival.map_or(Duration::ZERO, |at| now() - at)
+        self.lock().last_arrival.map_or_default(|at| now() - at)
     }
 
     /// Sends bytes, regardless of [`BYTES_MAX`]. An empty vector ends the stream.

@@ -57,7 +57,7 @@ impl World {
         for id in self.oracle.members().all() {
             let instance = &self.instances[&id];
             let unready = instance.cluster().and_then(|it| it.unready_reason());
-            let metrics = instance.metrics().map(|it| it.render()).unwrap_or_default();
+            let metrics = instance.metrics().map_or_default(|it| it.render());
             let faults = metrics.lines().filter(|it| it.starts_with("emnetchain_raft_peer_fault{"));
             let faults = faults.filter(|it| !it.ends_with(" 0")).map(str::to_owned);
             complaints.extend(faults.chain(unready).map(|it| format!("{id:?}: {it}")));
@@ -95,7 +95,7 @@ impl World {
             told.set(changed).expect("it is asked once");
         });
         let leads = self.wait_for(ms(3_000), |world| world.leader() == Some(id)).await;
-        leads.then_some(()).ok_or_else(|| format!("{:?}", answer.get()))
+        leads.ok_or_else(|| format!("{:?}", answer.get()))
     }
 }
 

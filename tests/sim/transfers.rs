@@ -133,7 +133,7 @@ impl Transfer {
         let crossings = if self.cargo == Cargo::Proposals { 2 } else { 1 };
         let rate = u64::from(self.bytes_per_second) - self.upkeep();
         let necessary_ms = crossings * bytes * 1000 / rate;
-        let outage = self.outage.map_or(Duration::ZERO, |it| it.length + EXTRA_TIME);
+        let outage = self.outage.map_or_default(|it| it.length + EXTRA_TIME);
         ms(necessary_ms * PERCENT_MAX / 100) + EXTRA_TIME + outage
     }
 }
@@ -146,7 +146,8 @@ impl World {
     /// Makes a back end write the largest state into these rooms, through an instance's proposer.
     fn write_states(&mut self, at: InstanceId, rooms: impl Iterator<Item = u64>) {
         for chain in rooms.map(room) {
-            let version = self.oracle.read(|it| it.room(&chain).map_or(0, |it| it.state.version));
+            let version =
+                self.oracle.read(|it| it.room(&chain).map_or_default(|it| it.state.version));
             self.events += 1;
             let data = StateBytes(Arc::from([self.events.to_le_bytes()[0]; ROOM_STATE_BYTES_MAX]));
             let order =
@@ -305,7 +306,7 @@ pub(crate) async fn play(world: &mut World, transfer: Transfer) {
         }
     }
     world.oracle.note(figures(world));
-    let installed = world.instances[&id].cluster().map_or(0, |it| it.view().installed());
+    let installed = world.instances[&id].cluster().map_or_default(|it| it.view().installed());
     let seconds = (now() - begun).as_secs();
     if (installed > 0) != (transfer.cargo == Cargo::Snapshot) {
         world.oracle.fail(format!("the scenario has installed {installed} snapshots"));

@@ -102,8 +102,6 @@ impl Watcher {
         self.last = Some(reader.at());
         self.agreed_with.insert(who);
         let truth = view.read(Mirror::of);
-        (self.mirror == truth)
-            .then_some(())
-            .ok_or_else(|| format!("{:?}, not {truth:?}", self.mirror))
+        (self.mirror == truth).ok_or_else(|| format!("{:?}, not {truth:?}", self.mirror))
     }
 }

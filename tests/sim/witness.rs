@@ -68,7 +68,7 @@ struct State {
 
 impl State {
     fn paused_ms(&self) -> u64 {
-        self.paused_ms + self.paused_at.map_or(0, |at| now_ms() - at)
+        self.paused_ms + self.paused_at.map_or_default(|at| now_ms() - at)
     }
 }
 
@@ -297,7 +297,7 @@ impl Witness {
         view.read(|registry| {
             let chain = ChainName::default();
             if self.planted == Planted::VersionsIgnored {
-                *version = registry.room(&chain).map_or(0, |room| room.state.version);
+                *version = registry.room(&chain).map_or_default(|room| room.state.version);
             } else if let Some((rank, host)) = registry.chain_members(&chain, Serial(0)).next() {
                 (*epoch, request.session) = (rank.0, host.session.unwrap_or(request.session));
             }
@@ -332,7 +332,7 @@ impl ApplyObserver for Witness {
             let next = entry.log_id.index + 1;
             let is_normal = matches!(entry.payload, EntryPayload::Normal(_));
             let follows = state.next == entry.log_id.index || entry.log_id.index == 0;
-            let installed = self.view.get().map_or(0, RegistryView::installed);
+            let installed = self.view.get().map_or_default(RegistryView::installed);
             let counted = std::mem::replace(&mut state.snapshots, installed);
             self.oracle.count(|stats| stats.snapshots += installed - counted);
             if is_normal || follows {

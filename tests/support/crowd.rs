@@ -434,7 +434,7 @@ impl<'a> Crowd<'a> {
 /// Returns the part of an answer that takes the place of `\0` in a pattern.
 fn field<'t>(answer: &'t str, pattern: &str) -> Option<&'t str> {
     let (before, after) = pattern.split_once('\0').expect("a pattern");
-    answer.strip_prefix(before)?.strip_suffix(after)
+    answer.strip_circumfix(before, after)
 }
 
 /// The final check: every client gets the same answers again, the chain is one path in join order,

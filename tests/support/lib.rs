@@ -38,6 +38,7 @@ pub use emnetchain_fuzz::TestRng;
 pub use finish::{Finish, output_of};
 
 use std::{
+    assert_matches,
     collections::BTreeSet,
     fmt::Debug,
     io::{BufRead, BufReader, ErrorKind, Read, Write},
@@ -348,7 +349,7 @@ impl Service {
     pub fn metric(&self, name: &str) -> f64 {
         let (_, text) = self.get("/metrics");
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-        line.map_or(0.0, |value| value.parse().expect("a number"))
+        line.map_or_default(|value| value.parse().expect("a number"))
     }
 
     /// Returns the sum of an integer metric over all its labels.
@@ -564,7 +565,7 @@ impl Client {
                 Ok(count) => self.read.extend_from_slice(&buffer[..count]),
             }
         }
-        String::from_utf8_lossy(&std::mem::take(&mut self.read)).into_owned()
+        String::from_utf8_lossy_owned(std::mem::take(&mut self.read))
     }
 
     /// Asserts that the other side closes without a further byte.
@@ -579,8 +580,9 @@ impl Client {
         match self.stream.read(&mut buffer) {
             Err(error) if error.kind() == ErrorKind::Interrupted => self.expect_silence(),
             Ok(count) => panic!("silence was expected, not {:?}", &buffer[..count]),
-            Err(error) => assert!(
-                matches!(error.kind(), ErrorKind::WouldBlock),
+            Err(error) => assert_matches!(
+                error.kind(),
+                ErrorKind::WouldBlock,
                 "silence was expected, not {error}"
             ),
         }

@@ -43,7 +43,7 @@ fn second_argument(text: &str) -> Option<&str> {
 
 /// Returns the identifier after the last `keyword` in `code`.
 fn last_declared<'a>(code: &'a str, keyword: &str) -> &'a str {
-    let rest = code.rsplit_once(keyword).map_or("", |(_, rest)| rest);
+    let rest = code.rsplit_once(keyword).map_or_default(|(_, rest)| rest);
     rest.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }
 

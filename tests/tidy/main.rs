@@ -111,7 +111,8 @@ fn each_layer_uses_only_the_layers_that_it_lists() {
     let folders = Modules::new(&all).folders();
     let mut faults = Vec::new();
     for (layer, used) in &folders[""] {
-        let known = LAYERS.iter().find(|(name, _)| name == layer).map_or("", |(_, known)| *known);
+        let known =
+            LAYERS.iter().find(|(name, _)| name == layer).map_or_default(|(_, known)| *known);
         let wrong =
             used.iter().filter(|used| !known.split_whitespace().any(|known| known == *used));
         faults.extend(wrong.map(|used| format!("{layer} must not know {used}")));

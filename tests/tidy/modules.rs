@@ -147,7 +147,7 @@ impl Modules {
     /// Returns `path` relative to the crate root, or `None` if it leads to another crate.
     fn absolute(&self, module: &str, path: &str) -> Option<String> {
         let (first, rest) = path.split_once("::").unwrap_or((path, ""));
-        let parent = || module.rsplit_once("::").map_or("", |(parent, _)| parent);
+        let parent = || module.rsplit_once("::").map_or_default(|(parent, _)| parent);
         let below = |module: &str| {
             if rest.is_empty() { module.to_owned() } else { join(module, rest) }
         };

@@ -30,7 +30,7 @@ pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
         println!("{state}: {clients} clients, {resident} KiB resident");
         let each = (resident.saturating_sub(idle) * 1024).checked_div(clients);
         let mib = |kib: u64| whole(kib as f64 / 1024.0);
-        let each = each.map(|each| whole(each as f64)).unwrap_or_default();
+        let each = each.map_or_default(|each| whole(each as f64));
         let figures = [whole(clients as f64), mib(resident), mib(peak_kib(service)), each];
         table.row([state.to_owned(), String::new()].into_iter().chain(figures).collect());
         service.metric("emnetchain_clients") == clients as f64

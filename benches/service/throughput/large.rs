@@ -90,7 +90,7 @@ impl Populated {
         let mut tokens =
             data_dirs.filter_map(|it| fs::read_to_string(it.path().join("admin.token")).ok());
         let token = tokens.find(|token| token.trim().ends_with(&format!("@{http}")));
-        Ok(token.map(|it| format!("Authorization: Bearer {}\r\n", it.trim())).unwrap_or_default())
+        Ok(token.map_or_default(|it| format!("Authorization: Bearer {}\r\n", it.trim())))
     }
 
     async fn links(&self, plan: &Plan) -> Outcome {

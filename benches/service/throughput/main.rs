@@ -139,7 +139,7 @@ enum Job {
 
 impl Job {
     fn name(self) -> String {
-        self.to_possible_value().map(|it| it.get_name().to_owned()).unwrap_or_default()
+        self.to_possible_value().map_or_default(|it| it.get_name().to_owned())
     }
 
     fn is_of_nodes(self) -> bool {

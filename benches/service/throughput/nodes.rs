@@ -118,7 +118,7 @@ impl Node {
         let legacy = protocol::connect(own);
         let sockets = legacy.trim_end_matches('}');
         let token = entrance.signer.as_ref().map(|it| it.token(&format!("room-{room}"), own));
-        let (capability, access) = token.map_or_else(Default::default, |token| {
+        let (capability, access) = token.map_or_default(|token| {
             (r#","access""#, format!("\n{{\"msg\":\"ACCESS\",\"token\":\"{token}\"}}"))
         });
         let version = format!(r#""v":2,"seq":1,"caps":["probe","ice","members","id"{capability}]"#);

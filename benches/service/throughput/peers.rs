@@ -97,9 +97,7 @@ impl Peer {
         let answer = std::str::from_utf8(answer).ok()?;
         match self {
             Self::Redis if answer == "$-1\r\n" => Some(None),
-            Self::Redis => {
-                answer.strip_prefix("$8\r\n")?.strip_suffix("\r\n")?.parse().ok().map(Some)
-            }
+            Self::Redis => answer.strip_circumfix("$8\r\n", "\r\n")?.parse().ok().map(Some),
             Self::Etcd => {
                 let (_, body) = answer.split_once("\r\n\r\n")?;
                 let body = &body[body.find('{')?..=body.rfind('}')?];

@@ -191,7 +191,7 @@ impl Spawned {
 
 fn resident_bytes(child: &Child) -> io::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", child.id()))?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+    let kib = status.lines().find_map(|line| line.strip_circumfix("VmRSS:", "kB"));
     let kib = kib.and_then(|kib| kib.trim().parse::<u64>().ok());
     kib.map(|kib| kib * 1024).ok_or_else(|| io::Error::other("no VmRSS"))
 }

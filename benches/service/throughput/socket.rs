@@ -124,7 +124,7 @@ impl LineSocket {
             Self::Stream(it) => it.write_all(line.as_bytes()).await.and(it.flush().await).is_ok(),
             Self::Web(socket, _) => socket.send(Message::text(line)).is_ok(),
         };
-        is_sent.then_some(()).ok_or(Wrong::NoConnection)
+        is_sent.ok_or(Wrong::NoConnection)
     }
 
     /// Reads the next line into `line`, replacing its contents.

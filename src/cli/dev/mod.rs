@@ -168,9 +168,9 @@ fn handle_exit(
     let InstanceId(id) = instance.config.id;
     // An instance's own error codes begin at 2. A process that is killed on Windows exits with 1.
     let error_code = status.code().filter(|code| !matches!(code, 0 | 1));
-    let details = error_code
-        .map(|_| format!("\n  {} says: {}", instance.log.display(), instance.last_error()))
-        .unwrap_or_default();
+    let details = error_code.map_or_default(|_| {
+        format!("\n  {} says: {}", instance.log.display(), instance.last_error())
+    });
     if let Some(code) = error_code.filter(|_| !has_started) {
         return Err(Failure::of_child(code, format!("instance {id} failed to start{details}")));
     }

@@ -204,8 +204,7 @@ impl Printer {
             Some(key) => format!(", with the key {key}"),
             None => ", without a key".to_owned(),
         };
-        let notes =
-            user.as_ref().map(|user| format!(", user {user:?}")).unwrap_or_default() + &detail;
+        let notes = user.as_ref().map_or_default(|user| format!(", user {user:?}")) + &detail;
         let mut event = json!({
             "event": "joined", "id": id.to_string(), "name": name, "key": key, "user": user,
         });

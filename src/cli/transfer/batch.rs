@@ -170,7 +170,7 @@ impl FileBatch {
 
     fn settle(&mut self, entry: usize, outcome: Result<FilePlace, DownloadError>) -> EntryOutcome {
         self.open.remove(&entry);
-        self.settled_blocks += self.list.content(entry).map_or(0, |it| block_count(it.size));
+        self.settled_blocks += self.list.content(entry).map_or_default(|it| block_count(it.size));
         (entry, outcome)
     }
 
@@ -211,6 +211,8 @@ impl FileBatch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::{
         super::{blocks::BLOCK_BYTES, list::ListEntry},
         *,
@@ -227,7 +229,7 @@ mod tests {
     fn space_that_other_transfers_need_is_not_free() {
         let dir = tempfile::tempdir().unwrap();
         let outcome = batch(1, b"x").step(&InboxDir::open(dir.path(), false).unwrap(), u64::MAX);
-        assert!(matches!(outcome, Some((0, Err(DownloadError::NoSpace)))));
+        assert_matches!(outcome, Some((0, Err(DownloadError::NoSpace))));
     }
 
     #[test]

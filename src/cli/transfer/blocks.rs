@@ -59,7 +59,7 @@ impl BlockSet {
     }
 
     pub(super) fn first_missing(&self) -> u64 {
-        self.0.first().filter(|it| it.start == 0).map_or(0, |it| it.end)
+        self.0.first().filter(|it| it.start == 0).map_or_default(|it| it.end)
     }
 
     /// Returns the parts of a range that are not in the set.

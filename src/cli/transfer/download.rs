@@ -135,7 +135,7 @@ impl Download {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{assert_matches, fs};
 
     use tempfile::{TempDir, tempdir};
 
@@ -194,7 +194,7 @@ mod tests {
         let rig = Rig::new();
         let mut download = rig.start(b"right");
         download.write(0, b"wrong").unwrap();
-        assert!(matches!(rig.work(&mut download), Err(DownloadError::Mismatch)));
+        assert_matches!(rig.work(&mut download), Err(DownloadError::Mismatch));
         drop(download);
         assert!(rig.files().is_empty());
     }

@@ -204,7 +204,7 @@ impl DraftStore {
 }
 
 fn is_draft_name(name: &str) -> bool {
-    let id = name.strip_prefix(PREFIX).and_then(|it| it.strip_suffix(SUFFIX));
+    let id = name.strip_circumfix(PREFIX, SUFFIX);
     id.is_some_and(|id| matches!(id.len(), 16 | 32) && id.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 

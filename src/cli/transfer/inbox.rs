@@ -197,6 +197,8 @@ impl PlaceSearch {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -232,7 +234,7 @@ mod tests {
         for (folder, name) in [(Some(".."), "a"), (Some("/"), "a"), (None, ".."), (None, "a/b")] {
             let folders = folder.into_iter().map(String::from).collect();
             let resolved = inbox.resolve(&InboxPath { folders, name: name.into() });
-            assert!(matches!(resolved, Err(DownloadError::Name(UnsafeName::Path))), "{resolved:?}");
+            assert_matches!(resolved, Err(DownloadError::Name(UnsafeName::Path)));
         }
     }
 }

@@ -144,7 +144,7 @@ impl FileList {
 
     /// Returns the number of blocks in the whole transfer.
     pub(super) fn block_count(&self) -> u64 {
-        self.entries.last().map_or(0, |it| it.blocks.end)
+        self.entries.last().map_or_default(|it| it.blocks.end)
     }
 
     /// Returns the entry that a block belongs to, and the block's index within it.

@@ -75,7 +75,7 @@ impl TransferOffer {
 
     pub(super) fn payload(&self) -> Vec<u8> {
         let encode = |it| postcard::to_vec(it).expect("all details can be encoded");
-        let details = self.details.as_ref().map(encode).unwrap_or_default();
+        let details = self.details.as_ref().map_or_default(encode);
         [&details, self.private.as_bytes()].concat()
     }
 

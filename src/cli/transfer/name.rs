@@ -134,7 +134,7 @@ fn is_short_name(name: &str) -> bool {
     // Windows finds the same entry with a stream's name, dots or spaces after it.
     let name = name.split(':').next().unwrap_or(name).trim_end_matches(['.', ' ']);
     let (stem, extension) = name.split_once('.').unwrap_or((name, ""));
-    let number = stem.rsplit_once('~').map_or("", |(_, number)| number);
+    let number = stem.rsplit_once('~').map_or_default(|(_, number)| number);
     let is_numbered = !number.is_empty() && number.bytes().all(|it| it.is_ascii_digit());
     is_numbered && stem.chars().count() <= 8 && extension.chars().count() <= 3
 }

@@ -281,7 +281,7 @@ impl FileReceiver<'_> {
                 let at = &self.reception;
                 TrackedTransfer {
                     incoming: IncomingTransfer::start(offer, label, sender.key, at, reserved),
-                    senders: settled.map(|it| it.senders).unwrap_or_default(),
+                    senders: settled.map_or_default(|it| it.senders),
                     has_seen_end: false,
                     cause: String::new(),
                 }

@@ -94,7 +94,7 @@ fn with_secret_part(name: &str, random: u128) -> String {
     let limit = if seats.is_some() { SEATED_NAME_BYTES_MAX } else { CHAIN_NAME_BYTES_MAX };
     let label = &label[..label.floor_char_boundary(limit - part.len() - ".".len())];
     let dot = if label.is_empty() { "" } else { "." };
-    format!("{label}{dot}{part}{}", seats.map(|it| format!("~{it}")).unwrap_or_default())
+    format!("{label}{dot}{part}{}", seats.map_or_default(|it| format!("~{it}")))
 }
 
 /// Replaces the room in a valid URL, and keeps the rest as the user has written it.

@@ -218,6 +218,8 @@ fn stun_servers(instance: &WebSocketUrl, reflectors: &[String]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn directory(urls: &[&str]) -> Result<(InstanceDirectory, ServiceUrl), PageUrlError> {
@@ -241,7 +243,7 @@ mod tests {
         }
         for text in ["ws://a/ada/notes", "ws://a/emnet/ada/notes", "ws://a/x/emnet/b", "ws://a//b"]
         {
-            assert!(matches!(parse(text, None), Err(PageUrlError::Path(_))), "{text}");
+            assert_matches!(parse(text, None), Err(PageUrlError::Path(_)), "{text}");
         }
         for urls in [&[][..], &["ws://a/b c"], &["ws://a/b/"], &["ws://a/b", "ws://c/d"]] {
             assert!(directory(urls).is_err(), "{urls:?}");
@@ -260,7 +262,7 @@ mod tests {
         ] {
             assert_eq!(directory(urls).unwrap().0.check_token().is_ok(), is_allowed, "{urls:?}");
         }
-        assert!(matches!(directory(&["ws://a?insecure", "ws://b"]), Err(PageUrlError::Insecure)));
+        assert_matches!(directory(&["ws://a?insecure", "ws://b"]), Err(PageUrlError::Insecure));
     }
 
     #[test]

@@ -99,7 +99,7 @@ struct BudgetState {
 
 impl BudgetState {
     fn has_room(&self, to: Option<MemberId>, payload: usize) -> bool {
-        let charged = self.queues.get(&to).map_or(0, |queue| queue.charged);
+        let charged = self.queues.get(&to).map_or_default(|queue| queue.charged);
         match self.memory {
             _ if to.is_none() => charged < BROADCAST_BYTES,
             memory if memory < TOTAL_BYTES[0] => charged < RECIPIENT_BYTES,
@@ -164,7 +164,7 @@ impl SendBudget {
 
     /// Returns the payload bytes of the messages to a member that hold a permit.
     pub(crate) fn queued_bytes(&self, to: MemberId) -> usize {
-        mutex::lock(&self.0).queues.get(&Some(to)).map_or(0, |queue| queue.payload)
+        mutex::lock(&self.0).queues.get(&Some(to)).map_or_default(|queue| queue.payload)
     }
 
     /// Fails all waiting and future calls.
@@ -282,6 +282,7 @@ impl Drop for SendPermit {
 #[cfg(test)]
 mod tests {
     use std::{
+        assert_matches,
         pin::Pin,
         task::{Context, Poll, Waker},
     };
@@ -348,6 +349,6 @@ mod tests {
         let mut call = Box::pin(budget.acquire(send(1, 1)));
         assert!(poll(&mut call).is_pending());
         budget.close();
-        assert!(matches!(poll(&mut call), Poll::Ready(Err(SendError::Ended))));
+        assert_matches!(poll(&mut call), Poll::Ready(Err(SendError::Ended)));
     }
 }

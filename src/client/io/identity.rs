@@ -76,7 +76,7 @@ fn fill(path: &Path, secret: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, sync::Barrier, thread};
+    use std::{assert_matches, fs, sync::Barrier, thread};
 
     use super::*;
 
@@ -93,7 +93,7 @@ mod tests {
         assert_ne!(secret(&options), first);
         let options =
             NodeOptions { secret_file: Some(dir.path().into()), ..NodeOptions::default() };
-        assert!(matches!(options.identity(""), Err(JoinFailed::Secret { .. })));
+        assert_matches!(options.identity("").err(), Some(JoinFailed::Secret { .. }));
     }
 
     fn secret_in(path: &Path) -> Result<String, JoinFailed> {

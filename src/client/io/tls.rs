@@ -96,5 +96,5 @@ impl TlsClient {
 fn hint(error: &io::Error) -> &'static str {
     let named = format!("{error:?}");
     let known = HINTS.iter().find(|(name, _)| named.contains(name));
-    known.map_or("", |(_, hint)| hint)
+    known.map_or_default(|(_, hint)| *hint)
 }

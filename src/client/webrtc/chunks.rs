@@ -49,13 +49,16 @@ impl SctpChunk<'_> {
 
     /// Returns the 32 bits at this offset, or 0 if the chunk is too short for the library to parse.
     pub(super) fn field(self, offset: usize) -> u32 {
-        self.0.get(offset..).and_then(<[u8]>::first_chunk).map_or(0, |it| u32::from_be_bytes(*it))
+        self.0
+            .get(offset..)
+            .and_then(<[u8]>::first_chunk)
+            .map_or_default(|it| u32::from_be_bytes(*it))
     }
 
     /// The same for 16 bits.
     pub(super) fn short_field(self, offset: usize) -> usize {
         let bytes = self.0.get(offset..).and_then(<[u8]>::first_chunk);
-        bytes.map_or(0, |it| u16::from_be_bytes(*it).into())
+        bytes.map_or_default(|it| u16::from_be_bytes(*it).into())
     }
 
     /// Returns the TSN of DATA, or the cumulative TSN of SACK.

@@ -1,6 +1,6 @@
 //! A data channel against a stand-in for a browser, which may also misbehave.
 
-use std::{sync::Arc, time::Duration};
+use std::{assert_matches, sync::Arc, time::Duration};
 
 use sctp_proto::{
     Association, ClientConfig, DatagramEvent, Endpoint, Event, Payload, ServerConfig,
@@ -278,7 +278,7 @@ fn a_certificate_with_another_fingerprint_is_refused() {
     let [browser, other] = [0; 2].map(|_| DtlsIdentity::generate().unwrap());
     for is_client in [true, false] {
         let outcome = Pair::with(&browser, &other.fingerprint(), is_client).pass(10 * TICK);
-        assert!(matches!(outcome, Err(DataChannelError::Fingerprint)), "{outcome:?}");
+        assert_matches!(outcome, Err(DataChannelError::Fingerprint));
     }
 }
 
@@ -288,7 +288,7 @@ fn a_certificate_without_its_private_key_is_refused() {
     thief.0.certificate.clone_from(&owner.0.certificate);
     for is_client in [true, false] {
         let outcome = Pair::with(&thief, &owner.fingerprint(), is_client).pass(10 * TICK);
-        assert!(matches!(outcome, Err(DataChannelError::Dtls(_))), "{outcome:?}");
+        assert_matches!(outcome, Err(DataChannelError::Dtls(_)));
     }
 }
 
@@ -390,7 +390,7 @@ fn late_forged_and_unknown_packets_do_not_end_the_channel() {
 #[test]
 fn an_abort_ends_the_channel() {
     let outcome = Pair::open(true).inject(&chunk(6, 0, &[]));
-    assert!(matches!(outcome, Err(DataChannelError::Sctp(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(DataChannelError::Sctp(_)));
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub fn parse<'a>(
         return Err(if text.contains('[') { HostPortError::Host } else { HostPortError::Brackets });
     }
     let (host, port) = split_optional(text)?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host.strip_circumfix('[', ']').unwrap_or(host);
     let host = if host.is_empty() { default_host } else { host };
     let is_valid = |c: char| c.is_alphanumeric() || "-._:%".contains(c);
     if host.is_empty() || !host.chars().all(is_valid) {

@@ -100,7 +100,7 @@ impl MemberAction {
             Self::Remove(order) => order.is_within_limits(),
             Self::SetClosed(_) => true,
         };
-        is_within.then_some(()).ok_or(RoomError::TooLarge)
+        is_within.ok_or(RoomError::TooLarge)
     }
 }
 

@@ -61,7 +61,7 @@ impl WebSocketUrl {
 
     /// Removes the room's name from a page's URL. It is empty if the path ends in a slash.
     pub fn take_chain_name(&mut self) -> Result<String, RoomPathError> {
-        let name = self.path.split_off(self.path.rfind('/').map_or(0, |slash| slash + 1));
+        let name = self.path.split_off(self.path.rfind('/').map_or_default(|slash| slash + 1));
         let is_whole_name = name.is_empty() || ["/", PROXY_PATH].contains(&self.path.as_str());
         is_whole_name.then_some(name).ok_or(RoomPathError)
     }

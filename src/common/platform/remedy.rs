@@ -28,7 +28,7 @@ pub fn for_denied_access(error: &(dyn Error + 'static)) -> String {
 /// volume. Such a volume keeps its files in a folder `..data`.
 pub fn for_missing_key(path: &Path) -> String {
     let is_in_volume = path.with_file_name("..data").exists();
-    path.file_name().filter(|_| is_in_volume).map_or_else(String::new, |key| {
+    path.file_name().filter(|_| is_in_volume).map_or_default(|key| {
         format!("; add the key {} to the ConfigMap or Secret that is mounted there", key.display())
     })
 }

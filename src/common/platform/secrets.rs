@@ -110,6 +110,8 @@ fn exposed(mode: u32, owner: u32) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::platform::files::set_mode;
 
@@ -135,7 +137,7 @@ mod tests {
         assert_eq!(read(" s3cret!!\n").unwrap(), "s3cret!!");
         assert_eq!(read("open sesame").unwrap(), "open sesame");
         for text in ["", " \n", "a\nb", "a\tb", "a\u{1}", "ä"] {
-            assert!(matches!(read(text), Err(TokenError::Invisible { .. })), "{text:?}");
+            assert_matches!(read(text), Err(TokenError::Invisible { .. }));
         }
         for (length, is_good) in [(1, false), (7, false), (8, true), (4096, true), (4097, false)] {
             match read(&"x".repeat(length)) {

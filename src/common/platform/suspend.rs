@@ -41,7 +41,7 @@ fn suspended() -> Duration {
         };
         Some(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec.try_into().ok()?))
     });
-    total.zip(awake).map_or(Duration::ZERO, |(total, awake)| total.saturating_sub(awake))
+    total.zip(awake).map_or_default(|(total, awake)| total.saturating_sub(awake))
 }
 
 #[cfg(not(any(target_os = "linux", target_os = "android", target_vendor = "apple")))]

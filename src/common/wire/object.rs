@@ -131,7 +131,7 @@ fn lenient_key(text: &str) -> String {
 
 /// Returns the text between the quotes of a string: decoded if it is a JSON string, else literally.
 fn unquoted(text: &str) -> Option<Cow<'_, str>> {
-    let inner = text.strip_prefix('"')?.strip_suffix('"')?;
+    let inner = text.strip_circumfix('"', '"')?;
     Some(serde_json::from_str(text).map_or(Cow::Borrowed(inner), Cow::Owned))
 }
 

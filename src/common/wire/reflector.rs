@@ -104,7 +104,7 @@ pub fn is_reflection(payload: &[u8]) -> bool {
     let Some((ip, port)) = text.rsplit_once(':') else {
         return false;
     };
-    let ip = ip.strip_prefix('[').and_then(|ip| ip.strip_suffix(']')).unwrap_or(ip);
+    let ip = ip.strip_circumfix('[', ']').unwrap_or(ip);
     let ip = ip.split_once('%').map_or(ip, |(ip, _zone)| ip);
     ip.parse::<IpAddr>().is_ok() && port.parse::<u16>().is_ok()
 }

@@ -97,7 +97,7 @@ impl Config {
             });
             return Bootstrap::With(members);
         }
-        let listening = || raft_addr.map(|at| at.to_string()).unwrap_or_default();
+        let listening = || raft_addr.map_or_default(|at| at.to_string());
         let listed = members.get(&self.node_id).cloned();
         Bootstrap::Alone(listed.unwrap_or_else(|| Member::at(listening())))
     }
@@ -242,6 +242,8 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::config::tests::from_flags as read;
 
@@ -291,7 +293,7 @@ mod tests {
         let second = read(&[list, raft, ("node_id", "2")]).unwrap();
         assert!(first.founded_cluster().is_some());
         assert_eq!(first.founded_cluster(), second.founded_cluster());
-        assert!(matches!(second.founding(second.raft_addr), Bootstrap::With(_)));
+        assert_matches!(second.founding(second.raft_addr), Bootstrap::With(_));
         let joining = read(&[list, raft, ("node_id", "4")]).unwrap();
         assert_eq!(joining.founded_cluster(), first.founded_cluster());
         let alone = read(&[raft]).unwrap();

@@ -140,6 +140,8 @@ fn loopback(port: u16) -> SocketAddr {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     fn plan(raft_ports: Option<[u16; 3]>, taken: &[u16]) -> Result<DevPlan, DevPortError> {
@@ -170,15 +172,15 @@ mod tests {
         assert!(new.flags(&new.instances[0]).iter().any(|flag| flag == members));
         let recorded = Some([7181, 7282, 7183]);
         assert_eq!(plan(recorded, &[]).unwrap().instances[1].raft.port(), 7282);
-        assert!(matches!(plan(recorded, &[7282]), Err(DevPortError::Raft(7282))));
+        assert_matches!(plan(recorded, &[7282]), Err(DevPortError::Raft(7282)));
     }
 
     #[test]
     fn the_search_for_a_port_ends() {
         let taken = Vec::from_iter((3478..=4278).step_by(100));
         assert!(plan(None, &taken[..8]).is_ok());
-        assert!(matches!(plan(None, &taken), Err(DevPortError::Exhausted("UDP", 3478))));
+        assert_matches!(plan(None, &taken), Err(DevPortError::Exhausted("UDP", 3478)));
         let denied = DevPlan::choose(None, |_, _| Err(io::ErrorKind::PermissionDenied.into()));
-        assert!(matches!(denied, Err(DevPortError::Bind(..))));
+        assert_matches!(denied, Err(DevPortError::Bind(..)));
     }
 }

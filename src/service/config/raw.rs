@@ -149,7 +149,7 @@ impl RawConfig {
     pub(super) fn check_files(&mut self) {
         for key in Config::KEYS {
             let Some(content) = key.extras.holds else { continue };
-            let text = self.text(key).map_or("", str::trim);
+            let text = self.text(key).map_or_default(str::trim);
             if text.is_empty() || (text == "none" && content != PathContent::Directory) {
                 continue;
             }

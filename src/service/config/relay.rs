@@ -59,7 +59,7 @@ fn addresses(text: &str) -> Result<Vec<PublicAddress>, ValueError> {
         Some(("tcp", rest)) => socket(rest).map(|at| vec![Tcp(at)]),
         Some(_) => None,
         None => socket(text).map(|at| vec![Udp(at), Tcp(at)]).or_else(|| {
-            let ip = text.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(text);
+            let ip = text.strip_circumfix('[', ']').unwrap_or(text);
             ip.parse().ok().filter(is_host).map(|ip| vec![Host(ip)])
         }),
     };

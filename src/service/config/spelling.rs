@@ -40,7 +40,7 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
 
 /// Accepts an IP address. IPv6 needs its brackets, or `::1:8080` would be taken for one.
 fn listen_ip(text: &str) -> Option<String> {
-    let inside = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
+    let inside = text.strip_circumfix('[', ']');
     let is_ip = inside
         .map_or_else(|| text.parse::<Ipv4Addr>().is_ok(), |text| text.parse::<Ipv6Addr>().is_ok());
     is_ip.then(|| text.to_owned())

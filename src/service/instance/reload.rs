@@ -115,8 +115,8 @@ impl Reload {
         metrics.connections_max.set(i64::try_from(options.connections_max).unwrap_or(i64::MAX));
         metrics.sessions_max.set(i64::try_from(options.sessions_max()).unwrap_or(i64::MAX));
         let dates = options.tls.as_ref().and_then(|tls| tls.watched_dates());
-        metrics.client_certificate.set(dates.map_or(0, |dates| dates.until));
-        metrics.client_certificate_warning.set(dates.map_or(0, Dates::warning_time));
+        metrics.client_certificate.set(dates.map_or_default(|dates| dates.until));
+        metrics.client_certificate_warning.set(dates.map_or_default(Dates::warning_time));
     }
 
     /// Reloads everything, and logs the outcome.

@@ -72,7 +72,7 @@ pub(super) fn export_dates(tls: &Tls, config: &Config, metrics: &Metrics) {
         Dates::watched(dates_in(&files.certificate).chain(authority))
     });
     metrics.raft_certificate.set(tls.good_until());
-    metrics.raft_certificate_warning.set(watched.map_or(0, Dates::warning_time));
+    metrics.raft_certificate_warning.set(watched.map_or_default(Dates::warning_time));
 }
 
 /// Spawns a task that warns before the client-facing certificate expires.

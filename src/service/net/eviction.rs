@@ -67,7 +67,7 @@ impl<T> EvictionQueue<T> {
 
     /// Returns the number of members of a key.
     pub(crate) fn len_of(&self, key: QuotaKey) -> usize {
-        self.by_key.get(&key).map_or(0, BTreeSet::len)
+        self.by_key.get(&key).map_or_default(BTreeSet::len)
     }
 
     /// Returns whether a member is still present.

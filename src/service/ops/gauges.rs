@@ -56,7 +56,7 @@ pub(super) fn refresh(
     metrics.clients_max.set(signed(policy.clients_max));
     metrics.repairs_max.set(signed(policy.repairs_max));
     metrics.peers_max.set(signed(policy.peers_max));
-    let durable = image.durable().map_or(0, |entry| entry.index);
+    let durable = image.durable().map_or_default(|entry| entry.index);
     metrics.image_lag.set((metrics.raft_applied_index.get() - signed(durable)).max(0));
     metrics.raft_has_leader.set(i64::from(cluster.unready_reason().is_none()));
     let lines = logging::lines_dropped();

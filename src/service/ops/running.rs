@@ -137,7 +137,7 @@ impl Running {
         })?;
         Ok(BackupFile {
             bytes: file.bytes(),
-            entry: file.meta().last_log_id.map_or(0, |last| last.index),
+            entry: file.meta().last_log_id.map_or_default(|last| last.index),
             records: file.records(),
             read_at: Arc::new(move |buffer, at| file.read_at(buffer, at)),
         })

@@ -86,7 +86,7 @@ impl MemberFacts {
             data: data.unwrap_or(&account.profile.data).into(),
             key: account.keys.as_ref().map(|bound| bound.keys.signing),
             user: attributes.and_then(|it| it.user.clone()),
-            grants: attributes.map(|it| it.grants).unwrap_or_default(),
+            grants: attributes.map_or_default(|it| it.grants),
             is_away: account.is_away(),
         }
     }
@@ -110,7 +110,7 @@ impl FeedEvent {
     /// Returns an estimate of the heap memory that the event holds, in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         let (FeedChange::Joined(it) | FeedChange::Updated(it)) = &self.change else { return 0 };
-        let user = it.user.as_deref().map_or(0, str::len);
+        let user = it.user.as_deref().map_or_default(str::len);
         size_of::<MemberFacts>() + it.name.len() + it.data.len() + user + self.chain.0.len()
     }
 }

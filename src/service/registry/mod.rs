@@ -282,12 +282,7 @@ impl Registry {
 
     /// Returns the current incarnation of an instance; 0 if it was never started.
     pub fn incarnation(&self, instance: InstanceId) -> Incarnation {
-        self.dataset
-            .meta
-            .instances
-            .get(&instance)
-            .map(|known| known.incarnation)
-            .unwrap_or_default()
+        self.dataset.meta.instances.get(&instance).map_or_default(|known| known.incarnation)
     }
 
     /// Returns the instances whose sessions hold pending requests or protocol 2 clients, each with

@@ -186,7 +186,7 @@ impl Room {
     /// Returns the part of [`Self::bytes`] that counts towards the limit of kept states, in place
     /// of its source's quota.
     pub(super) fn kept_bytes(&self) -> u64 {
-        self.kept_until.map_or(0, |_| self.state_bytes())
+        self.kept_until.map_or_default(|_| self.state_bytes())
     }
 
     fn state_bytes(&self) -> u64 {

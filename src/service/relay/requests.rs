@@ -254,7 +254,7 @@ impl TurnExchange<'_> {
     ) -> Result<(), u16> {
         match peer.addr(self.request.transaction_id()) {
             SocketAddr::V6(_) => Err(ErrorCode::PEER_ADDRESS_FAMILY_MISMATCH),
-            peer @ SocketAddr::V4(_) => is_allowed(peer).then_some(()).ok_or(ErrorCode::FORBIDDEN),
+            peer @ SocketAddr::V4(_) => is_allowed(peer).ok_or(ErrorCode::FORBIDDEN),
         }
     }
 

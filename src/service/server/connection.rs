@@ -334,7 +334,7 @@ impl State {
 
     /// Returns the unsent bytes that count against [`UNSENT_BYTES_MAX`].
     fn counted_bytes(&self) -> usize {
-        self.unsent.len() - self.signals.as_ref().map_or(0, |backlog| backlog.unsent_bytes)
+        self.unsent.len() - self.signals.as_ref().map_or_default(|backlog| backlog.unsent_bytes)
     }
 
     /// Writes queued signals without blocking. Returns true if none are left.

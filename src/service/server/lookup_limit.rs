@@ -178,7 +178,7 @@ mod tests {
         while guess(&limiter, source) {}
         let mut waiting: Vec<_> = (0..100).map(|_| limiter.reserve(source)).collect();
         let assert_wait_intervals = |turns: u32| {
-            let wait = limiter.reserve(source).wait.as_ref().map_or(Duration::ZERO, |it| it.time);
+            let wait = limiter.reserve(source).wait.as_ref().map_or_default(|it| it.time);
             let most = turns * PEER_GUESS_INTERVAL;
             assert!(
                 wait <= most && wait >= most.saturating_sub(Duration::from_secs(20)),

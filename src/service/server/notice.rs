@@ -24,9 +24,9 @@ pub(super) fn encode_notice(notice: &RoomNotice) -> (Vec<u8>, Option<&'static st
         return (removed_lines(&members), None);
     }
     let error = final_error_of(notice);
-    error
-        .map(|(code, text)| (ServerMessage::final_error(code, &text).encode(), Some(code)))
-        .unwrap_or_default()
+    error.map_or_default(|(code, text)| {
+        (ServerMessage::final_error(code, &text).encode(), Some(code))
+    })
 }
 
 /// Returns the code and the text of a notice that ends the session.

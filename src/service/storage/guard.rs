@@ -69,7 +69,7 @@ impl LogGuard {
     /// Returns the term of the last vote, or 0 before the first vote. Returns `None` without a log.
     pub(super) fn vote_term(&self) -> Option<u64> {
         let log = self.0.log.as_ref()?.0.lock();
-        Some(log.vote.map_or(0, |vote| vote.leader_id.term))
+        Some(log.vote.map_or_default(|vote| vote.leader_id.term))
     }
 
     /// Checks a leader's entries before raft sees them. A contradiction is reported, and ends the
@@ -118,7 +118,7 @@ impl LogGuard {
 
     /// Checks that truncating the log after `after` removes no applied entry.
     pub(super) fn check_truncation(&self, after: Option<LogId>) -> Result<(), DataFault> {
-        let first = after.map_or(0, |after| after.index + 1);
+        let first = after.map_or_default(|after| after.index + 1);
         self.check_end(first, format_args!("revokes the entries from {first} on"))
     }
 
@@ -154,7 +154,7 @@ impl LogGuard {
     /// applied. Any other entry is an error.
     pub(super) fn check_apply(&self, id: LogId) -> Result<bool, DataFault> {
         let applied = self.applied();
-        let next = applied.map_or(0, |applied| applied.index + 1);
+        let next = applied.map_or_default(|applied| applied.index + 1);
         let leader = applied.as_ref().map(LogId::committed_leader_id);
         if id.index == next && Some(id.committed_leader_id()) >= leader {
             return Ok(true);

@@ -109,7 +109,7 @@ impl DiskFile for RealFile {
     fn modified(&self) -> Result<u64, DiskFault> {
         let modified = self.file.metadata().and_then(|about| about.modified());
         let modified = modified.map_err(failed("stat", &self.path))?;
-        Ok(modified.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs()))
+        Ok(modified.duration_since(UNIX_EPOCH).map_or_default(|since| since.as_secs()))
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<(), DiskFault> {

@@ -167,5 +167,5 @@ impl RegistryView {
 
 /// Returns the index of the last entry; 0 before the first.
 pub(super) fn index_of(at: &SnapshotMeta) -> u64 {
-    at.last_log_id.map_or(0, |log_id| log_id.index)
+    at.last_log_id.map_or_default(|log_id| log_id.index)
 }

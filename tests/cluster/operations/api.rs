@@ -113,7 +113,7 @@ fn answer_in(status: u16, body: &Value) -> Answer {
             let max = text.split_once("at most ").and_then(|(_, rest)| rest.split(' ').next());
             Answer::Policy(ShownPolicy {
                 has_token: says("only with the token"),
-                max: max.map_or(0, |max| max.parse().unwrap()),
+                max: max.map_or_default(|max| max.parse().unwrap()),
                 admits_legacy: says("legacy clients too"),
                 is_strict: says("sign and seal"),
             })

@@ -221,7 +221,8 @@ impl Oracle<'_> {
     /// The manual limits all that to a quarter of the delay.
     fn date_error(&self, id: MessageId, reader: usize) -> Millis {
         let at = self.sent(id).at;
-        let delay = self.arrival(id, reader).or(self.gap_for(id, reader)).map_or(0, |it| it - at);
+        let delay =
+            self.arrival(id, reader).or(self.gap_for(id, reader)).map_or_default(|it| it - at);
         let reading = if self.may_be_read_late(at..at + delay) { READING_ERROR } else { 0 };
         let growth = reading + (delay / 9).min(ABSENCE) + delay * self.record.drift / 1000;
         self.allowance(Excuse::SlightlyOlder, CLOCK_ERROR + growth.min(delay / 4))

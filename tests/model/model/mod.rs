@@ -1136,7 +1136,7 @@ impl Model {
 
     fn path(&self, chain: &Chain) -> &[Name] {
         let path = self.runs.iter().find(|run| run.chain == *chain && run.cut.is_none());
-        path.map(|path| &path.clients[..]).unwrap_or_default()
+        path.map_or_default(|path| &path.clients[..])
     }
 
     /// The client that a socket faces in its run.

@@ -8,7 +8,7 @@ use super::{Client, Model, Name, at};
 impl Model {
     fn own_grace_ms(&self, name: Name) -> u64 {
         let keys = self.client(name).v2.as_ref().and_then(|it| it.keys);
-        keys.map_or(0, |it| it.grace_ms().into())
+        keys.map_or_default(|it| it.grace_ms().into())
     }
 
     pub(super) fn is_listed(&self, name: Name) -> bool {

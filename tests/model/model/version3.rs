@@ -23,7 +23,7 @@ impl Model {
     }
 
     pub(super) fn probe(&self, name: Name) -> ProbeState {
-        self.client(name).v2.as_ref().map(|v2| v2.probe).unwrap_or_default()
+        self.client(name).v2.as_ref().map_or_default(|v2| v2.probe)
     }
 
     /// Moves a client's probe from the state `from` to `to`. Returns false if it was not in `from`.

@@ -40,8 +40,7 @@ const OTHER_RUST_LIBRARY: &str = r#"#[no_mangle] pub extern "C" fn other() -> i3
 /// Returns the names of a C test's cases.
 fn cases(source: &str) -> Vec<&str> {
     let lines = source.lines();
-    let cases =
-        Vec::from_iter(lines.filter_map(|it| it.strip_prefix("    CASE(")?.strip_suffix(");")));
+    let cases = Vec::from_iter(lines.filter_map(|it| it.strip_circumfix("    CASE(", ");")));
     assert!(!cases.is_empty());
     cases
 }

@@ -223,7 +223,7 @@ impl Fleet {
         command.arg("cluster").args(words).args(["--admin-token-file", &self.token()]);
         command.arg(format!("--http-addr={}?insecure", self.at(id).address("HTTP"))).env_clear();
         let output = command.finish();
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let said = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
         (output.status.code().expect("it exits"), said)
     }
 

@@ -74,7 +74,7 @@ fn print_tables(trials: &Trials) {
     eprintln!("\n| | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
     for (row, name) in names.iter().enumerate() {
         let cells = (0..names.len()).map(|column| trials.get(&[row, column]));
-        let cells: Vec<_> = cells.map(|trials| trials.map_or("", |it| verdict(it))).collect();
+        let cells: Vec<_> = cells.map(|trials| trials.map_or_default(|it| verdict(it))).collect();
         eprintln!("| **{name}** | {} |", cells.join(" | "));
     }
     eprintln!("\nSeconds from the start of the second process to its first message's arrival:\n");

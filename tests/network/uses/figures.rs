@@ -27,7 +27,7 @@ fn file_bytes() -> u64 {
 /// Returns the peak resident memory of a process that is still running.
 fn peak_memory(process: &Terminal) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).ok()?;
-    let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"))?;
+    let kib = status.lines().find_map(|line| line.strip_circumfix("VmHWM:", "kB"))?;
     Some(kib.trim().parse::<u64>().unwrap() * 1024)
 }
 

@@ -187,7 +187,7 @@ fn a_receiver_that_was_paused_gets_only_what_it_lacks() {
     sender.expect("2 of 2 receivers confirmed");
     receivers.iter().for_each(|receiver| receiver.assert_has_only(&file));
     let output = sender.output();
-    let uploaded = output.lines().find_map(|it| it.strip_prefix("uploaded ")?.strip_suffix(" MiB"));
+    let uploaded = output.lines().find_map(|it| it.strip_circumfix("uploaded ", " MiB"));
     let resent = uploaded.unwrap().parse::<f64>().unwrap() - 24.0;
     assert!(resent > 0.0 && resent <= 20.0, "{output}");
 }

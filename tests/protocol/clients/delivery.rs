@@ -1,6 +1,6 @@
 //! Piped lines are delivered or reported as undelivered, and nodes leave or detach as requested.
 
-use std::{io::Read as _, time::Duration};
+use std::{assert_matches, io::Read as _, time::Duration};
 
 use emnetchain::client::{self, CloseMode, DeliveryError, SendError};
 
@@ -82,7 +82,7 @@ async fn flush_after_close_counts_every_unsent_message() {
     }
     node.close(CloseMode::Leave, Duration::ZERO);
     let flushed = node.flush().await;
-    assert!(matches!(flushed, Err(DeliveryError::Lost { messages: 140, .. })), "{flushed:?}");
+    assert_matches!(flushed, Err(DeliveryError::Lost { messages: 140, .. }));
     assert_eq!(node.broadcast("late").await, Err(SendError::Ended));
 }
 

@@ -1,6 +1,6 @@
 //! What a `Node` promises, on real sockets: delivery, addressing, large messages and slow readers.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use emnetchain::client::{self, ChainBuilder, DeliveryError, MemberId, NodeEvent, Part, SendError};
 use emnetchain_common::base::limits::{RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
@@ -152,7 +152,7 @@ async fn only_its_addressee_gets_a_message() {
     }
 
     b.send_to("n999999".parse().unwrap(), "nobody").await.unwrap();
-    assert!(matches!(b.flush().await, Err(DeliveryError::NotReceived { messages: 1, .. })));
+    assert_matches!(b.flush().await, Err(DeliveryError::NotReceived { messages: 1, .. }));
     assert_eq!(b.flush().await, Ok(()), "a loss is reported once");
 }
 
@@ -161,7 +161,7 @@ async fn the_largest_message_arrives_and_does_not_block_unreliable_messages() {
     let stage = Stage::new();
     let [sender, mut receiver] = stage.chain().await;
     let refused = sender.broadcast(vec![0; RELIABLE_BYTES_MAX + 1]).await;
-    assert!(matches!(refused, Err(SendError::TooLarge { limit: RELIABLE_BYTES_MAX, .. })));
+    assert_matches!(refused, Err(SendError::TooLarge { limit: RELIABLE_BYTES_MAX, .. }));
     assert!(sender.broadcast_unreliable([0; UNRELIABLE_BYTES_MAX + 1]).is_err());
 
     let large =
@@ -189,7 +189,7 @@ async fn a_lone_node_never_blocks_and_reports_its_undelivered_messages_on_leave(
     for _ in 0..300 {
         timeout(PATIENCE, node.broadcast(vec![0; 100_000])).await.unwrap().unwrap();
     }
-    assert!(matches!(node.leave().await, Err(DeliveryError::Alone { messages: 300, .. })));
+    assert_matches!(node.leave().await, Err(DeliveryError::Alone { messages: 300, .. }));
 }
 
 #[tokio::test]
@@ -247,7 +247,7 @@ async fn two_nodes_that_send_before_they_read_are_told_what_they_missed() {
     };
     let flushed = timeout(4 * PATIENCE, async { tokio::join!(send(&a), send(&b)) }).await.unwrap();
     for (mut node, flushed) in [(a, flushed.0), (b, flushed.1)] {
-        assert!(matches!(flushed, Err(DeliveryError::Lost { .. })), "{flushed:?}");
+        assert_matches!(flushed, Err(DeliveryError::Lost { .. }));
         let gap = async {
             while !matches!(node.next().await.unwrap(), NodeEvent::Gap { from: Some(_), .. }) {}
         };
@@ -352,7 +352,7 @@ fn blocking_nodes_need_no_async_runtime() {
     assert_eq!(b.leave(), Ok(()));
     let answer = std::iter::from_fn(|| a.next_timeout(PATIENCE))
         .find(|event| matches!(event, NodeEvent::Message { .. }));
-    assert!(matches!(answer, Some(NodeEvent::Message { bytes, .. }) if bytes == b"move seen"));
+    assert_matches!(answer, Some(NodeEvent::Message { bytes, .. }) if bytes == b"move seen");
 }
 
 #[test]

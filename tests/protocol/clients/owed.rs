@@ -1,6 +1,6 @@
 //! Checks the manual's rules on which members must receive a message, in small real chains.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use emnetchain::client::{DeliveryError, MemberId, NodeEvent, Part};
 use futures_util::future::join_all;
@@ -53,7 +53,7 @@ async fn a_node_that_only_sends_need_not_read() {
     sender.broadcast("for readers").await.unwrap();
     assert_eq!(sender.flush().await, Ok(()));
     sender.send_to(publisher.id().unwrap(), "for you").await.unwrap();
-    assert!(matches!(sender.flush().await, Err(DeliveryError::Lost { messages: 1, .. })));
+    assert_matches!(sender.flush().await, Err(DeliveryError::Lost { messages: 1, .. }));
     let mut events = std::iter::from_fn(|| publisher.try_next());
     assert!(!events.any(|it| matches!(it, NodeEvent::Message { .. } | NodeEvent::Gap { .. })));
 }
@@ -103,7 +103,7 @@ async fn a_message_for_an_absent_member_is_unconfirmed_and_arrives_once() {
     sleeper.signal("STOP");
     sender.send_to(id, "first").await.unwrap();
     let error = timeout(PATIENCE, sender.flush()).await.unwrap().unwrap_err();
-    assert!(matches!(error, DeliveryError::NotConfirmed { messages: 1, .. }), "{error:?}");
+    assert_matches!(error, DeliveryError::NotConfirmed { messages: 1, .. });
     assert!(!error.is_expected());
 
     let (mut has_left, mut unreached) = (false, None);

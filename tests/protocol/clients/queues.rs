@@ -1,6 +1,6 @@
 //! Tests the sender's separate queue for each recipient, through the public API on real sockets.
 
-use std::{pin::pin, time::Duration};
+use std::{assert_matches, pin::pin, time::Duration};
 
 use emnetchain::client::{CloseMode, DeliveryError, MemberId, Node, SendError};
 use futures_util::FutureExt as _;
@@ -80,10 +80,7 @@ async fn a_message_that_waited_for_queue_space_does_not_reach_a_restarted_recipi
     sender.send_to(to, "new").await.unwrap();
     assert_eq!(receive(&mut restarted).await.1, b"new");
     let flushed = sender.flush_to(to).await;
-    assert!(
-        matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 11, .. })),
-        "{flushed:?}"
-    );
+    assert_matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 11, .. }));
     assert_eq!(sender.flush_to(to).await, Ok(()));
 }
 
@@ -104,8 +101,5 @@ async fn neither_a_send_nor_a_flush_waits_for_an_absent_recipient() {
         sender.flush_to(to).await
     };
     let flushed = timeout(PATIENCE, calls).await.expect("no call waits");
-    assert!(
-        matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 40, .. })),
-        "{flushed:?}"
-    );
+    assert_matches!(flushed, Err(DeliveryError::NotConfirmed { messages: 40, .. }));
 }

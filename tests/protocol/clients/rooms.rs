@@ -1,6 +1,6 @@
 //! Member data, room state and removal, as the manual states them.
 
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 use emnetchain::client::{
     self, ChainBuilder, DepartureReason, NodeEvent, Part, RoomError, Trouble,
@@ -115,7 +115,7 @@ async fn changes_made_while_the_service_is_down_arrive_and_the_host_stays() {
     stage.start_again();
     let (data, state) = changes.await.unwrap();
     // The calls may time out during a slow restart, but the member data must still be set.
-    assert!(matches!(data, Ok(()) | Err(RoomError::Unconfirmed)), "{data:?}");
+    assert_matches!(data, Ok(()) | Err(RoomError::Unconfirmed));
     find(&mut other, |event| {
         assert!(!matches!(event, NodeEvent::Left(_) | NodeEvent::Down { .. }), "{event:?}");
         matches!(event, NodeEvent::Updated(it) | NodeEvent::Joined(it) if it.data == "ready")

@@ -3,6 +3,7 @@
 //! file, the problem and a remedy. It must never serve incomplete data or fail silently.
 
 use std::{
+    assert_matches,
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
@@ -178,7 +179,7 @@ fn judge(dir: &Path, history: &History, chance: &mut TestRng, what: &str) -> Out
     let before = contents(dir);
     let (check, report) = check(dir);
     assert_eq!(contents(dir), before, "{what}: the check changed something");
-    assert!(matches!(check, 0 | 78), "{what}: the check ended with {check}:\n{report}");
+    assert_matches!(check, 0 | 78, "{what}: the check ended with {check}:\n{report}");
 
     let began = clock::now();
     let started = Service::try_start(dir, arguments());

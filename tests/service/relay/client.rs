@@ -3,6 +3,7 @@
 #![allow(dead_code, reason = "each of them uses a part")]
 
 use std::{
+    assert_matches,
     io::{Read, Write},
     net::{SocketAddr, TcpStream, UdpSocket},
     sync::atomic::{AtomicU16, Ordering},
@@ -106,7 +107,7 @@ impl Wire {
     pub(crate) fn expect_end(&mut self) {
         let Self::Stream(stream) = self else { panic!("datagrams have no end") };
         let ended = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
-        assert!(matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
+        assert_matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset));
     }
 }
 

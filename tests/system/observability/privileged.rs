@@ -28,7 +28,7 @@ fn promtool(arguments: &[&str], input: Option<&Path>) {
     let stdin = input.map_or_else(Stdio::null, |path| fs::File::open(path).unwrap().into());
     let output =
         Command::new("promtool").args(arguments).current_dir(deploy).stdin(stdin).output().unwrap();
-    let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    let said = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
     assert!(output.status.success(), "promtool {arguments:?}: {}\n{said}", output.status);
 }
 

@@ -58,7 +58,7 @@ impl Proxy {
         stream.write_all(request.as_bytes()).unwrap();
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).unwrap();
-        let answer = String::from_utf8_lossy(&answer).into_owned();
+        let answer = String::from_utf8_lossy_owned(answer);
         (answer[9..12].parse().unwrap(), answer)
     }
 

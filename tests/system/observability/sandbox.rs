@@ -19,7 +19,7 @@ const EXPOSURE_MAX: f64 = 1.5;
 fn output(program: &str, arguments: &[&str]) -> String {
     let output = Command::new(program).args(arguments).output().unwrap();
     let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said).into_owned();
+    let said = String::from_utf8_lossy_owned(said);
     assert!(output.status.success(), "{program} {arguments:?}: {said}");
     said
 }

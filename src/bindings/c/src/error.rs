@@ -121,7 +121,7 @@ impl From<JoinFailed> for Failure {
             JoinFailed::Name { .. } => EMNET_UNKNOWN_HOST,
             JoinFailed::Secret { .. } | JoinFailed::System(_) => EMNET_SYSTEM,
         };
-        let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = error.source().map_or_default(|cause| format!(": {cause}"));
         Self::new(code, format!("{error}{cause}"))
     }
 }

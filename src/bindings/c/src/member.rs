@@ -18,7 +18,7 @@ impl Default for emnet_id {
 
 impl emnet_id {
     pub(crate) fn new(id: impl Into<Option<MemberId>>) -> Self {
-        id.into().map(|id| Self(id.number())).unwrap_or_default()
+        id.into().map_or_default(|id| Self(id.number()))
     }
 
     pub(crate) fn member(self) -> Result<MemberId, Failure> {

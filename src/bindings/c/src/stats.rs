@@ -175,7 +175,7 @@ pub extern "C" fn emnet_get_rejected(
 ) -> emnet_result {
     guard(|| {
         let sender = required("node", node)?.life()?.sender_now();
-        required("count", count)?.write(sender.map_or(0, NodeSender::rejected));
+        required("count", count)?.write(sender.map_or_default(NodeSender::rejected));
         Ok(())
     })
 }

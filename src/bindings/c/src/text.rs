@@ -29,7 +29,7 @@ impl emnet_text {
     }
 
     pub(crate) fn or_empty(text: Option<impl ToString>) -> Self {
-        text.map(Self::new).unwrap_or_default()
+        text.map_or_default(Self::new)
     }
 }
 

@@ -167,6 +167,8 @@ impl StunClient {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{
         base::{clock, ids::Endpoint},
@@ -193,7 +195,7 @@ mod tests {
             let source = at(public);
             let source = Endpoint { ip: source.ip(), port: source.port() };
             let reply = answer(&request, source).unwrap();
-            assert!(matches!(reply, Reflection::Stun(_)));
+            assert_matches!(reply, Reflection::Stun(_));
             assert!(
                 !stun.handle_datagram(at("192.0.2.2:3478"), reply.as_bytes()),
                 "of another host"

@@ -1,5 +1,7 @@
 //! Joining when instances or reflectors fail: one node behind a NAT, against scripted replies.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     base::ids::Endpoint,
@@ -266,7 +268,7 @@ fn a_node_does_not_link_with_a_plain_json_client() {
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reply(r#"{"msg":"CONNECT","part":"tail","link":1,"ip":"198.51.100.1:99"}"#);
     assert_eq!(node.core.status().tail, Neighbour::Missing);
-    assert!(matches!(&node.troubles[..], [only] if only.contains("plain JSON client")));
+    assert_matches!(&node.troubles[..], [only] if only.contains("plain JSON client"));
 }
 
 #[test]

@@ -161,7 +161,7 @@ impl HttpProxy {
     }
 
     fn explain(&self, error: &io::Error) -> io::Error {
-        let at = self.server().map(|server| server.at.to_string()).unwrap_or_default();
+        let at = self.server().map_or_default(|server| server.at.to_string());
         io::Error::new(error.kind(), format!("through the proxy {at} (HTTPS_PROXY): {error}"))
     }
 }

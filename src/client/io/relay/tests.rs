@@ -1,7 +1,7 @@
 //! The channel on loopback sockets, and together with an allocation against coturn.
 
 use std::{
-    fs,
+    assert_matches, fs,
     process::{Child, Command, Stdio},
 };
 
@@ -47,7 +47,7 @@ async fn a_closed_port_or_connection_is_reported() {
     for (channel, mut reports) in [udp, tcp] {
         channel.send(vec![0]);
         let report = timeout(PATIENCE, reports.recv()).await.unwrap();
-        assert!(matches!(report, Some(RelayReport::Closed { id: 7, .. })), "{report:?}");
+        assert_matches!(report, Some(RelayReport::Closed { id: 7, .. }));
     }
 }
 

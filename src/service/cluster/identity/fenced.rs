@@ -17,7 +17,7 @@ pub enum FenceReason {
          id: on a member, `EMNetChain cluster add` it, `EMNetChain cluster promote` it when it \
          has caught up, and `EMNetChain cluster remove {me}`; or keep its configuration, empty \
          its data directory, and run `EMNetChain cluster replace {me}` on a member",
-        .recorded.map(|store| format!(" ({store})")).unwrap_or_default(),
+        .recorded.map_or_default(|store| format!(" ({store})")),
         by = by.0, me = me.0
     )]
     Lost {

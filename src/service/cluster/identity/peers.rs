@@ -242,7 +242,7 @@ impl Peers {
 
     /// Returns whether a peer is reached, and if not why.
     pub fn reach(&self, id: InstanceId) -> Reachability {
-        self.guard().get(&id).map(|peer| peer.reach.clone()).unwrap_or_default()
+        self.guard().get(&id).map_or_default(|peer| peer.reach.clone())
     }
 
     /// Records that a peer has acknowledged a vote, or entries that are now on its disk.

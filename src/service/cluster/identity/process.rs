@@ -180,6 +180,8 @@ impl Drop for ProcessStream {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
         time::sleep,
@@ -226,6 +228,6 @@ mod tests {
         let reading = tokio::spawn(async move { (near.read_u8().await, near.write_u8(1).await) });
         sleep(MOMENT).await;
         process.replace();
-        assert!(matches!(reading.await.unwrap(), (Err(_), Err(_))));
+        assert_matches!(reading.await.unwrap(), (Err(_), Err(_)));
     }
 }

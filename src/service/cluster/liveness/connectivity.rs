@@ -331,7 +331,7 @@ impl Connectivity {
             path.has_broken |= !is_connected && path.connected_since.is_some();
             path.connected_since = is_connected.then(|| path.connected_since.unwrap_or(now));
             if let Some(since) = path.connected_since {
-                served.push((path.report(now).map(|it| it.sync_time).unwrap_or_default(), id));
+                served.push((path.report(now).map_or_default(|it| it.sync_time), id));
                 let wait = if path.has_broken { STEADY_AGAIN_AFTER } else { STEADY_AFTER };
                 steady += usize::from(now - since >= wait);
             }

@@ -205,7 +205,7 @@ pub(in crate::cluster) async fn compact_log(
         let log = {
             let states = raft.metrics();
             let now = states.borrow_watched();
-            let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
+            let index = |id: Option<LogId>| id.map_or_default(|id| id.index);
             LogSize {
                 applied: index(now.last_applied),
                 covered: index(now.snapshot),

@@ -104,7 +104,7 @@ impl LogClock {
             return 0;
         }
         state.steady_since = state.steady_since.or_else(|| has_caught_up().then_some(at));
-        state.steady_since.map_or(0, |since| at.0.saturating_sub(since.0))
+        state.steady_since.map_or_default(|since| at.0.saturating_sub(since.0))
     }
 
     /// Locks the state. A poisoned lock is harmless, because a partial update still leaves a usable

@@ -197,7 +197,7 @@ fn append_result(answer: Response, sent: &Sent) -> Result<AppendResult<TypeConfi
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::{assert_matches, time::Duration};
 
     use openraft::{
         RaftNetworkFactory as _, RaftNetworkV2 as _, entry::RaftEntry as _, network::RPCOption,
@@ -285,12 +285,12 @@ mod tests {
         let conflict = || Response::AppendEntries(AppendEntriesResponse::Conflict);
         let results = stream(70, conflict()).await;
         assert_eq!(results.len(), 71);
-        assert!(matches!(&results[70], Ok(Err(openraft::raft::AppendError::Conflict { .. }))));
+        assert_matches!(&results[70], Ok(Err(openraft::raft::AppendError::Conflict { .. })));
         assert!(results[..70].iter().all(|result| matches!(result, Ok(Ok(_)))));
 
         // An impossible response and a reported failure both become RPC errors.
         let results = stream(0, conflict()).await;
-        assert!(matches!(results.as_slice(), [Err(RPCError::Unreachable(_))]));
+        assert_matches!(results.as_slice(), [Err(RPCError::Unreachable(_))]);
         let results = stream(3, Response::Failed("no".to_owned())).await;
         assert!(results.len() == 4 && matches!(&results[3], Err(RPCError::Network(_))));
     }
@@ -305,7 +305,7 @@ mod tests {
         let option = RPCOption::new(Duration::from_millis(100));
         let input = stream::iter([request(0)]).chain(stream::pending()).boxed();
         let mut results = peer.stream_append(input, option).await.unwrap();
-        assert!(matches!(results.next().await, Some(Err(RPCError::Network(_)))));
+        assert_matches!(results.next().await, Some(Err(RPCError::Network(_))));
         assert!(results.next().await.is_none());
     }
 }

@@ -206,7 +206,7 @@ impl SignalReceiver {
                 return std::future::pending().await;
             }
             // Raft reports an entry as applied only after its effects were passed on.
-            let applied = states.borrow_and_update().last_applied.map_or(0, |last| last.index);
+            let applied = states.borrow_and_update().last_applied.map_or_default(|last| last.index);
             let ready = self.held.iter().take_while(|queued| queued.after <= applied).count();
             if ready > 0 {
                 return self.held.drain(..ready).map(|queued| queued.signal).collect();

@@ -90,7 +90,7 @@ impl LaggingIndex {
             Some(_) | None if index < goal => self.goals.push_back((goal, now - elapsed)),
             Some(_) | None => {}
         }
-        let delay = self.goals.front().map_or(Duration::ZERO, |(_, since)| now - *since);
+        let delay = self.goals.front().map_or_default(|(_, since)| now - *since);
         let stall = if index == self.index { self.lag.stall + elapsed } else { Duration::ZERO };
         (self.index, self.lag) = (index, Lag { delay, stall: stall.min(delay) });
     }
@@ -118,7 +118,7 @@ impl ReplicationStalls {
             *samples = Samples::default();
         }
         samples.last = Some((raft.vote, now));
-        let elapsed = last.map_or(Duration::ZERO, |(_, at)| now - at);
+        let elapsed = last.map_or_default(|(_, at)| now - at);
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let committed = index(raft.cluster_committed);
         if raft.state != ServerState::Leader {
@@ -146,7 +146,7 @@ impl ReplicationStalls {
             follower.matched.record_progress(follower.advanced_at, now);
             let idle = follower.advanced_at.map_or(Duration::MAX, |at| now - at);
             stalls.push((if matched > committed { Duration::ZERO } else { idle }, id));
-            line_times.push((transfers.line_rate(id).map_or(Duration::ZERO, line_time), id));
+            line_times.push((transfers.line_rate(id).map_or_default(line_time), id));
         }
         // Progress at a learner, or at too few voters, brings no commit closer.
         let idle = time_of_fastest_quorum(stalls, &is_quorum).unwrap_or(Duration::MAX);
@@ -173,7 +173,7 @@ impl ReplicationStalls {
     /// Returns how far a follower of this leader is behind the entries that a quorum has
     /// acknowledged. So followers that are equally slow do not lag.
     pub(in crate::cluster) fn of_follower(&self, id: InstanceId) -> Lag {
-        mutex::lock(&self.0).followers.get(&id).map(|it| it.matched.lag).unwrap_or_default()
+        mutex::lock(&self.0).followers.get(&id).map_or_default(|it| it.matched.lag)
     }
 
     /// Returns how far this follower is behind the entries that its leader's heartbeats report as

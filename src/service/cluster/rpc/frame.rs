@@ -212,6 +212,8 @@ impl<R: AsyncRead + Unpin> RpcFrameReader<R> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -307,11 +309,11 @@ mod tests {
         assert!(reader.buffer.capacity() <= 2 * READ_BYTES);
         for length in [0, 7, RPC_FRAME_BYTES_MAX as u32 + 1, u32::MAX] {
             reader.buffer = length.to_le_bytes().to_vec();
-            assert!(matches!(reader.take(), Err(RpcFrameError::Length(_))), "{length}");
+            assert_matches!(reader.take(), Err(RpcFrameError::Length(_)), "{length}");
         }
-        assert!(matches!(
+        assert_matches!(
             encode_raw(0, RPC_FRAME_BYTES_MAX, |_| Ok(())),
             Err(RpcFrameError::Length(_))
-        ));
+        );
     }
 }

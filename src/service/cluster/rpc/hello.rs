@@ -382,7 +382,7 @@ pub(crate) async fn receive(
 fn encode(version: u16, refusal: Option<PeerRefusal>, body: &impl Serialize) -> Vec<u8> {
     let mut bytes = MAGIC.to_vec();
     bytes.extend(version.to_le_bytes());
-    bytes.push(refusal.map_or(0, PeerRefusal::code));
+    bytes.push(refusal.map_or_default(PeerRefusal::code));
     bytes.extend([0; 2]);
     postcard::to_extend(body, &mut bytes).expect("it can be encoded");
     let length = u16::try_from(bytes.len() - HEAD_BYTES).expect("it is short");

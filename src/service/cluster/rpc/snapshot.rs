@@ -47,7 +47,7 @@ pub(in crate::cluster) async fn send(
 ) -> Result<SnapshotResponse<TypeConfig>, CallError> {
     let (input, mut output) = tokio::io::split(stream);
     let (mut frames, bytes) = (RpcFrameReader::new(input), snapshot.bytes());
-    let id = snapshot.meta().last_log_id.map_or(0, |last| last.index + 1);
+    let id = snapshot.meta().last_log_id.map_or_default(|last| last.index + 1);
     let mut request =
         frame::encode(id, &RpcRequest::Snapshot { vote, bytes }).map_err(unreadable)?;
     write_out(&mut output, &mut request).await.map_err(|_| CallError::Lost)?;

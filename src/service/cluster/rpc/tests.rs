@@ -1,7 +1,7 @@
 //! Tests of `Link` over in-memory connections whose far ends the tests control.
 
 use std::{
-    io,
+    assert_matches, io,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -143,7 +143,7 @@ async fn a_lost_connection_fails_its_calls_and_the_next_request_reconnects() {
     // Nothing listens, so the first call fails at once, and so do the calls during the backoff.
     for _ in 0..3 {
         let refused = link.call(&heartbeat(2), LONG).await.unwrap_err();
-        assert!(matches!(refused, CallError::Unreachable(_)), "{refused:?}");
+        assert_matches!(refused, CallError::Unreachable(_));
     }
     let far = transport.next();
     let calling = async {
@@ -164,7 +164,7 @@ async fn a_lost_connection_fails_its_calls_and_the_next_request_reconnects() {
         output.write_all(&encode(frame.id, &success()).unwrap()).await.unwrap();
     };
     let (response, ()) = tokio::join!(calling, answering);
-    assert!(matches!(response, Response::AppendEntries(AppendEntriesResponse::Success)));
+    assert_matches!(response, Response::AppendEntries(AppendEntriesResponse::Success));
 }
 
 /// The member may be a newly elected leader, so requests to it must not fail because of a backoff.
@@ -173,7 +173,7 @@ async fn an_inbound_connection_ends_the_dial_backoff() {
     let transport = Arc::new(Prepared::default());
     let link = link(&transport);
     let refused = link.call(&heartbeat(1), LONG).await.unwrap_err();
-    assert!(matches!(refused, CallError::Unreachable(_)), "{refused:?}");
+    assert_matches!(refused, CallError::Unreachable(_));
     let _far = transport.next();
     transport.arrives.notify_waiters();
     tokio::task::yield_now().await;

@@ -26,7 +26,7 @@ pub(super) async fn install(
         Err(error) => return Response::Failed(error.to_string()),
     };
     let meta = snapshot.meta().clone();
-    let term = meta.last_log_id.map_or(0, |last| last.committed_leader_id().term);
+    let term = meta.last_log_id.map_or_default(|last| last.committed_leader_id().term);
     if term > vote.leader_id.term() {
         // openraft assumes that a snapshot is never from a later term than its sender's vote.
         return Response::Failed("the snapshot is of a later term than its sender".to_owned());

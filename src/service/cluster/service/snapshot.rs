@@ -182,7 +182,7 @@ impl SnapshotReceiver {
             *draft = Some(self.begin(sender, bytes).await.map_err(Unfilled::File)?);
         }
         loop {
-            let (stored, now) = (draft.as_ref().map_or(0, SnapshotDraft::bytes), clock::now());
+            let (stored, now) = (draft.as_ref().map_or_default(SnapshotDraft::bytes), clock::now());
             if stored == bytes || reported_at.is_none_or(|at| now - at >= RECEIPT_INTERVAL) {
                 reported_at = Some(now);
                 let progress = SnapshotProgress { stored, bytes, failure: None };

@@ -134,7 +134,7 @@ impl Cluster {
     /// if they are not.
     pub fn proposal_stall(&self) -> Option<String> {
         let stuck = self.proposals.stuck()?;
-        let why = self.write_delay_reason(stuck).map_or_else(String::new, |why| why + "; ");
+        let why = self.write_delay_reason(stuck).map_or_default(|why| why + "; ");
         Some(format!("{why}the oldest request has waited for {} s to be written", stuck.as_secs()))
     }
 

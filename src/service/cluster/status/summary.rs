@@ -126,7 +126,7 @@ impl Cluster {
             leader: now.current_leader.filter(|_| leads || is_heard).map(InstanceId),
             term: now.current_term,
             last_log_index,
-            applied_index: now.last_applied.as_ref().map_or(0, |id| id.index),
+            applied_index: now.last_applied.as_ref().map_or_default(|id| id.index),
             rules: self.view().read(Registry::rules),
             newest_rules: self.handshaker.newest_rules(),
             members: members.collect(),

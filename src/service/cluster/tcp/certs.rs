@@ -213,7 +213,7 @@ pub(super) mod forge {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{assert_matches, fs};
 
     use super::*;
 
@@ -239,9 +239,9 @@ mod tests {
         let before: Vec<String> = first.iter().map(|file| read(file).unwrap()).collect();
 
         let again = make_certs(&path, cluster, &[(InstanceId(1), Vec::new())]);
-        assert!(matches!(again, Err(CertsError::Exists(_))), "{again:?}");
+        assert_matches!(again, Err(CertsError::Exists(_)));
         let other = make_certs(&path, ClusterId(8), &[(InstanceId(2), Vec::new())]);
-        assert!(matches!(other, Err(CertsError::ForeignCa(_))), "{other:?}");
+        assert_matches!(other, Err(CertsError::ForeignCa(_)));
         let more = make_certs(&path, cluster, &[(InstanceId(2), Vec::new())]).unwrap();
         assert_eq!(more.len(), 2, "the CA is the same");
         let after: Vec<String> = first.iter().map(|file| read(file).unwrap()).collect();
@@ -253,7 +253,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             fs::copy(path.join(half), dir.path().join(half)).unwrap();
             let made = make_certs(dir.path(), cluster, &[(InstanceId(3), Vec::new())]);
-            assert!(matches!(&made, Err(CertsError::Exists(at)) if at.ends_with(half)), "{made:?}");
+            assert_matches!(&made, Err(CertsError::Exists(at)) if at.ends_with(half));
             assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1, "nothing was written");
         }
     }

@@ -124,7 +124,7 @@ impl Tls {
 
     /// When the first certificate expires, in seconds since 1970; 0 if unknown.
     pub fn good_until(&self) -> i64 {
-        self.current().dates.map_or(0, |dates| dates.until)
+        self.current().dates.map_or_default(|dates| dates.until)
     }
 
     /// Logs when the certificates expire, or why they are not valid now.

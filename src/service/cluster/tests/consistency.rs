@@ -1,5 +1,7 @@
 //! Tests that a diverged replica leaves service, and that correct replicas keep serving.
 
+use std::assert_matches;
+
 use super::*;
 use crate::cluster::{
     backup::BackupError,
@@ -34,7 +36,7 @@ async fn a_replica_that_differs_from_a_majority_leaves_service_for_good() {
             &["differs from that of a majority of the voters at entry"],
         );
         assert!(bad.view().digests().points.is_empty(), "it tells nothing wrong any more");
-        assert!(matches!(bad.backup().await, Err(BackupError::Unfit(_))));
+        assert_matches!(bad.backup().await, Err(BackupError::Unfit(_)));
         assert_eq!(bad.metrics.replicas_differ.get(), 1);
         until("another one leads", || {
             let leader = three[1].status().leader;
@@ -73,7 +75,7 @@ async fn conflicting_replicas_stop_serving_until_a_majority_decides() {
         &divergence_of(&three[0]).trouble().unwrap(),
         &["no quorum has the same registry: start the voters that are down"],
     );
-    assert!(matches!(three[0].backup().await, Err(BackupError::Unfit(_))));
+    assert_matches!(three[0].backup().await, Err(BackupError::Unfit(_)));
     let third = Instance::start(&wires, Given::with(1, &[1, 2, 3]).on(disk)).await;
     until("the right ones serve", || three[0].serves() && third.serves()).await;
     until("the wrong one is found out", || {

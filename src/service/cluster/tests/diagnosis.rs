@@ -1,5 +1,7 @@
 //! The status and the readiness messages of an instance while members fail and return.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     cluster::{
@@ -95,8 +97,8 @@ async fn unreachable_members_are_listed_with_the_cause_and_the_remedy() {
 
     // Without a quorum, requests fail with an explanation.
     let refused = three[0].change(Change::Remove(InstanceId(3))).await.unwrap_err();
-    assert!(matches!(&refused, ChangeError::NoMajority(why) if why.contains(gone)), "{refused}");
-    assert!(matches!(three[1].backup().await, Err(BackupError::Behind)));
+    assert_matches!(&refused, ChangeError::NoMajority(why) if why.contains(gone), "{refused}");
+    assert_matches!(three[1].backup().await, Err(BackupError::Behind));
     assert_eq!(three[0].write_delay_reason(Duration::from_secs(3)), None, "writing takes its time");
     let text = three[0].write_delay_reason(Duration::from_millis(3001)).unwrap();
     assert_says(

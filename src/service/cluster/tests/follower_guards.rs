@@ -1,6 +1,8 @@
 //! A follower's handling of requests that a leader sends only with rare timing, so each test sends
 //! them itself.
 
+use std::assert_matches;
+
 use openraft::{
     async_runtime::WatchReceiver as _, entry::RaftEntry as _, raft::AppendEntriesRequest,
 };
@@ -66,7 +68,7 @@ impl IsolatedFollower {
         let transport = Arc::clone(&self.transport);
         let link = Link::new(transport, InstanceId(3), Member::at(address(3)), lane);
         let response = link.call(&request, PATIENCE).await.unwrap();
-        assert!(matches!(response, Response::AppendEntries(AppendEntriesResponse::Success)));
+        assert_matches!(response, Response::AppendEntries(AppendEntriesResponse::Success));
     }
 
     /// Returns a snapshot of the leader that is ahead of the follower, and its last entry.

@@ -1,5 +1,7 @@
 //! What an instance concludes from a handshake, about the peer and about itself.
 
+use std::assert_matches;
+
 use openraft::{async_runtime::WatchReceiver as _, vote::RaftLeaderIdExt as _};
 use tokio::io::AsyncReadExt as _;
 
@@ -91,7 +93,7 @@ async fn a_peer_is_judged_by_its_history_its_store_and_what_it_has_forgotten() {
     let third = three[(by + 2) % 3].id;
     three[by].change(Change::Remove(third)).await.unwrap();
     let removed = three[(by + 2) % 3].handshaker.facts_for(three[by].id);
-    assert!(matches!(me.known(third), Known::Removed(entry) if entry > 0));
+    assert_matches!(me.known(third), Known::Removed(entry) if entry > 0);
     assert_eq!(judged(third, removed), Err(PeerRefusal::Removed));
 }
 

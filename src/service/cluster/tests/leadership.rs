@@ -1,5 +1,7 @@
 //! Partial failures: when a leader gives way and when it stays, and what operators are told.
 
+use std::assert_matches;
+
 use openraft::async_runtime::WatchReceiver as _;
 
 use super::*;
@@ -109,7 +111,7 @@ async fn a_failed_transfer_ends_and_the_leader_writes_again() {
     three[1].disk.set_pace("raft", Pace::Hangs);
     three[0].write(vec![add_peer(1)]).await;
     let refused = three[0].change(transfer(2)).await.unwrap_err();
-    assert!(matches!(&refused, ChangeError::Refused(why) if why.contains("keeps the leadership")));
+    assert_matches!(&refused, ChangeError::Refused(why) if why.contains("keeps the leadership"));
     three[0].write(vec![add_peer(2)]).await;
     assert_eq!((three[0].status().role, three[0].status().term), ("leader", term));
 }

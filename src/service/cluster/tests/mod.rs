@@ -340,7 +340,7 @@ impl Instance {
 
     /// Returns the number of the active incarnation, or 0 if there is none.
     fn life(&self) -> u64 {
-        self.life.borrow().0.map_or(0, |life| life.0)
+        self.life.borrow().0.map_or_default(|life| life.0)
     }
 
     /// Returns why the previous incarnation ended.

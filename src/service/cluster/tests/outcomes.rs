@@ -1,5 +1,7 @@
 //! A failed change is reported as definite only if it can never take effect.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     cluster::membership::change::{Change, ChangeError},
@@ -33,7 +35,7 @@ async fn a_command_for_a_dead_leader_takes_effect_under_the_next_leader() {
     let (mut three, queue) = with_proposer(&wires).await;
     three.remove(0).stop();
     assert_eq!(three[1].submit(&queue.downgrade(), first_write(1)).await, Ok(()));
-    assert!(matches!(three[1].view().order_result(1), Some(Ok(_))));
+    assert_matches!(three[1].view().order_result(1), Some(Ok(_)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,8 +48,8 @@ async fn without_a_quorum_only_a_command_that_was_sent_has_an_unknown_outcome() 
         seconds(0.35).await;
         three[2].submit(&queue, first_write(2)).await
     });
-    assert!(matches!(sent, Err(ChangeError::Unknown(_))), "{sent:?}");
-    assert!(matches!(held_back, Err(ChangeError::NoMajority(_))), "{held_back:?}");
+    assert_matches!(sent, Err(ChangeError::Unknown(_)));
+    assert_matches!(held_back, Err(ChangeError::NoMajority(_)));
     (1..=2).for_each(|other| wires.set_apart(3, other, false));
     seconds(10.0).await;
     assert_eq!(three[2].submit(&queue, first_write(3)).await, Ok(()));
@@ -68,5 +70,5 @@ async fn a_forwarded_change_with_an_unknown_outcome_is_not_reported_as_refused()
     let add = Change::Add { instance: InstanceId(6), member: Member::at(address(6)) };
     let outcome = five[1].change(add).await;
     assert!(five[1].member(6).is_some(), "the change is in the log");
-    assert!(matches!(outcome, Err(ChangeError::Unknown(_))), "{outcome:?}");
+    assert_matches!(outcome, Err(ChangeError::Unknown(_)));
 }

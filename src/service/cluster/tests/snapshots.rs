@@ -1,5 +1,7 @@
 //! Snapshot transfer: its frames, invalid input, and the responses.
 
+use std::assert_matches;
+
 use openraft::raft::SnapshotResponse;
 use tokio::io::AsyncWriteExt as _;
 
@@ -142,7 +144,7 @@ async fn an_invalid_snapshot_transfer_is_refused_early() {
     let mut frames = RpcFrameReader::new(stream);
     let answer = next_response(&mut frames).await.unwrap();
     assert_eq!(answer.id, 99);
-    assert!(matches!(frame::decode(&answer.body), Ok(Response::Failed(_))));
+    assert_matches!(frame::decode(&answer.body), Ok(Response::Failed(_)));
     assert!(frames.next().await.unwrap().is_none());
     // A snapshot in another instance's name is refused, and so is a request of another type.
     let another = RpcRequest::Snapshot { vote: Vote::new_committed(99, 1), bytes: 1 };
@@ -190,7 +192,7 @@ async fn a_lagging_follower_gets_a_snapshot_and_begins_a_new_incarnation() {
         use openraft::async_runtime::WatchReceiver as _;
         let states = it.raft.metrics();
         let now = states.borrow_watched();
-        (now.snapshot.map_or(0, |id| id.index), now.purged.map_or(0, |id| id.index))
+        (now.snapshot.map_or_default(|id| id.index), now.purged.map_or_default(|id| id.index))
     };
     seconds(3.0).await;
     assert_eq!(snapshot(&three[0]), (0, 0), "the log is short");

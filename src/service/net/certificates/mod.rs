@@ -101,7 +101,7 @@ impl Reminder {
         match self.check(dates, now) {
             (Stage::Good, _) => {
                 let days = dates.map(|dates| dates.days_left(now));
-                let rest = days.map(|days| format!(" for {days} more days")).unwrap_or_default();
+                let rest = days.map_or_default(|days| format!(" for {days} more days"));
                 log::info!(days, "{} are valid{rest}", self.of);
             }
             (stage, _) => Notice { of: self.of, stage }.log(),

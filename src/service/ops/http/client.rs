@@ -60,8 +60,7 @@ impl Side {
         reader: Reader,
     ) -> Self {
         let since = |at| look.now.ms_since(at);
-        let partner =
-            || look.registry.partner(serial, part).map(ToString::to_string).unwrap_or_default();
+        let partner = || look.registry.partner(serial, part).map_or_default(ToString::to_string);
         match side {
             registry::Side::Asking(ask) => Self::Asking(PendingRequest::of(look.now, ask, reader)),
             registry::Side::Linked { since: at, by } => {

@@ -126,9 +126,9 @@ async fn read_room(
                 next: members.next().map(|(rank, _)| rank.0),
                 host: host.map(id_of),
                 epoch,
-                version: room.map_or(0, |room| room.state.version),
+                version: room.map_or_default(|room| room.state.version),
                 closed: room.is_some_and(|room| room.is_closed),
-                bans: room.map(|room| BanReport::all(room, registry.now())).unwrap_or_default(),
+                bans: room.map_or_default(|room| BanReport::all(room, registry.now())),
             }
         }))
     })

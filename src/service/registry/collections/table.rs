@@ -137,7 +137,7 @@ impl<V> Table<V> {
         }
         // If no chunk is missing, the chunk's number gives its index directly. Otherwise the chunk
         // is at a lower index.
-        let first = self.chunks.first().map_or(0, |(first, _)| *first);
+        let first = self.chunks.first().map_or_default(|(first, _)| *first);
         let most = number.saturating_sub(first).min(self.chunks.len() as u64) as usize;
         match self.chunks.get(most) {
             Some((there, _)) if *there == number => Ok(most),
@@ -161,7 +161,7 @@ impl<V: Clone> Table<V> {
     pub fn insert(&mut self, serial: Serial, value: V) -> Option<V> {
         let at = self.find(serial).unwrap_or_else(|at| {
             // Expect about as many values as the last chunk has.
-            let room = self.chunks.last().map_or(0, |(_, last)| last.values.len());
+            let room = self.chunks.last().map_or_default(|(_, last)| last.values.len());
             // Serials rise, so the last chunk will not grow any more and can be trimmed. A chunk
             // that is shared with a clone is left alone.
             if let Some(last) = self.chunks.last_mut().and_then(|(_, last)| Arc::get_mut(last)) {

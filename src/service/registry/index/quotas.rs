@@ -183,12 +183,12 @@ impl Quotas {
     }
 
     fn ranks(&self, source: Source) -> NetworkRanks {
-        self.held.get(&network_of(source)).map(Quota::ranks).unwrap_or_default()
+        self.held.get(&network_of(source)).map_or_default(Quota::ranks)
     }
 
     /// Returns the number of entries under a quota key.
     pub(in crate::registry) fn of(&self, holder: QuotaKey) -> u64 {
-        self.held.get(&holder.number()).map_or(0, |quota| quota.len().into())
+        self.held.get(&holder.number()).map_or_default(|quota| quota.len().into())
     }
 
     /// Returns the entry to evict under a quota key.

@@ -53,11 +53,12 @@ impl RoomIndex {
         let [was, is] = [old, new].map(|it| Some((it?.kept_until?, room.chain.clone())));
         was.inspect(|kept| _ = self.kept.remove(kept));
         self.kept.extend(is);
-        let [was, is] = [old, new].map(|room| room.map_or(0, Room::kept_bytes));
+        let [was, is] = [old, new].map(|room| room.map_or_default(Room::kept_bytes));
         self.kept_bytes = self.kept_bytes + is - was;
-        let [was, is] = [old, new].map(|room| room.map_or(0, Room::bytes));
+        let [was, is] = [old, new].map(|room| room.map_or_default(Room::bytes));
         self.bytes = self.bytes + is - was;
-        let [was, is] = [old, new].map(|room| room.map_or(0, |it| it.bytes() - it.kept_bytes()));
+        let [was, is] =
+            [old, new].map(|room| room.map_or_default(|it| it.bytes() - it.kept_bytes()));
         for holder in room.source.holders() {
             match self.bytes_of(holder) + is - was {
                 0 => self.bytes_by_holder.remove(&holder.number()),

@@ -75,7 +75,7 @@ impl Index {
                 self.rooms.change_room(serial, old, new);
                 self.pools.change_room(&room.chain, new);
                 let members =
-                    self.chains.of_nodes(&room.chain).map_or(0, |chain| chain.ranks.len());
+                    self.chains.of_nodes(&room.chain).map_or_default(|chain| chain.ranks.len());
                 self.pools.update(&room.chain, members);
             }
             Some(Record::Attributes(_)) => {
@@ -131,7 +131,7 @@ impl Index {
         old: Option<&Client>,
         new: Option<&Client>,
     ) {
-        let [was, is] = [old, new].map(|client| client.map(flags_of).unwrap_or_default());
+        let [was, is] = [old, new].map(|client| client.map_or_default(flags_of));
         if was != is {
             let chain = self.chains.of_kind_mut(client.kind).get_or_make(&client.chain);
             chain.change_flags(serial, was, is);

@@ -102,7 +102,7 @@ impl Registry {
             return Some(RoomNotice::TokenRequired);
         }
         let room = self.room(&request.chain)?;
-        let grants = holder.map(|(_, grants)| grants).unwrap_or_default();
+        let grants = holder.map_or_default(|(_, grants)| grants);
         let is_closed_by_host = !room.is_held && !room.is_closed_by_moderator;
         let may_enter =
             has_seat || grants.is_moderator() || is_closed_by_host && self.outranks_host(grants);
@@ -147,7 +147,7 @@ impl Registry {
     }
 
     pub(crate) fn member_count(&self, chain: &ChainName) -> u64 {
-        self.index.chains.of_nodes(chain).map_or(0, |known| known.ranks.len())
+        self.index.chains.of_nodes(chain).map_or_default(|known| known.ranks.len())
     }
 
     /// Clears the closed flag of a room that has no members left. Otherwise the room would count as

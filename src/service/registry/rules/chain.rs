@@ -175,7 +175,7 @@ impl Registry {
         session: Option<SessionId>,
         what: EventKind,
     ) {
-        let about = self.client(serial).map(Client::sockets).unwrap_or_default();
+        let about = self.client(serial).map_or_default(Client::sockets);
         self.note(RegistryEvent { about, session, what });
     }
 

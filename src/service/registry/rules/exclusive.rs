@@ -21,7 +21,7 @@ impl Registry {
     }
 
     pub(in crate::registry) fn grants_of(&self, client: Serial) -> Grants {
-        self.attributes_of(client).map(|it| it.grants).unwrap_or_default()
+        self.attributes_of(client).map_or_default(|it| it.grants)
     }
 
     /// Returns the clients that a CONNECT of this user replaces. `known` is the client that the

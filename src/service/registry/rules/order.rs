@@ -32,7 +32,7 @@ impl Registry {
         let mut version = 0;
         match action {
             BackEndAction::SetState { version: read, data } => {
-                if *read != self.room(chain).map_or(0, |room| room.state.version) {
+                if *read != self.room(chain).map_or_default(|room| room.state.version) {
                     return Err(RoomError::Conflict);
                 }
                 version = self.write_state(chain, (back_end(), StateWriter::BackEnd), data, *id)?;

@@ -25,7 +25,7 @@ const ACTIVE_WITHIN_MS: u64 = 2_000;
 
 impl Registry {
     fn probe_of(&self, client: Serial) -> ProbeState {
-        self.account_of(client).map(|account| account.probe).unwrap_or_default()
+        self.account_of(client).map_or_default(|account| account.probe)
     }
 
     pub(in crate::registry) fn accept_probes(&mut self, session: SessionId) {

@@ -106,7 +106,7 @@ impl Registry {
     /// Returns for how long the latest recovery was extended beyond its grace.
     pub(crate) fn recovery_extension_ms(&self) -> u64 {
         let meta = &self.dataset.meta;
-        meta.recovery.zip(meta.recovery_until).map_or(0, |(recovery, end)| {
+        meta.recovery.zip(meta.recovery_until).map_or_default(|(recovery, end)| {
             end.ms_since(recovery.began).saturating_sub(self.policy().grace_ms())
         })
     }

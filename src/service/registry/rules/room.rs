@@ -60,7 +60,7 @@ impl Registry {
             MemberAction::SetState { data, .. }
                 if state.is_some_and(|state| state.request == *id && state.data == *data) =>
             {
-                Ok(state.map_or(0, |state| state.version))
+                Ok(state.map_or_default(|state| state.version))
             }
             MemberAction::SetState { epoch: claimed, .. } if !write && epoch != Some(*claimed) => {
                 Err(RoomError::NotHost)
@@ -71,7 +71,7 @@ impl Registry {
                 Err(RoomError::Forbidden)
             }
             MemberAction::SetState { version, .. }
-                if *version != state.map_or(0, |it| it.version) =>
+                if *version != state.map_or_default(|it| it.version) =>
             {
                 Err(RoomError::Conflict)
             }
@@ -111,7 +111,7 @@ impl Registry {
         data: &StateBytes,
         request: u64,
     ) -> Result<u64, RoomError> {
-        let before = self.room(chain).map_or(0, |room| room.state.data.0.len());
+        let before = self.room(chain).map_or_default(|room| room.state.data.0.len());
         self.check_room_capacity(chain, source, data.0.len().saturating_sub(before) as u64)?;
         // Version 0 means "no state", and a back end may write before any serial was issued. So
         // skip serial 0.
@@ -158,7 +158,7 @@ impl Registry {
             Some(room) => (room.source, bytes),
             None => (source, bytes + Room::blank(chain.clone(), source).bytes()),
         };
-        (bytes == 0 || self.has_room_bytes(source, bytes)).then_some(()).ok_or(RoomError::Full)
+        (bytes == 0 || self.has_room_bytes(source, bytes)).ok_or(RoomError::Full)
     }
 
     /// Returns whether `bytes` more fit. As in the other tables, the quota of a source applies only

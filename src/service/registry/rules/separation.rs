@@ -26,7 +26,7 @@ impl Registry {
             self.end_partnership(*client, *part, false, None);
         }
         for node in nodes {
-            let sockets = self.client(node).map(|it| it.sockets()).unwrap_or_default();
+            let sockets = self.client(node).map_or_default(|it| it.sockets());
             sockets.into_iter().flatten().for_each(|socket| self.forget_answers_naming(socket));
         }
 
@@ -116,6 +116,6 @@ impl Registry {
     }
 
     fn sections_of(&self, chain: &ChainKey) -> Vec<SectionId> {
-        self.chain(chain).map(|known| known.sections.ids().collect()).unwrap_or_default()
+        self.chain(chain).map_or_default(|known| known.sections.ids().collect())
     }
 }

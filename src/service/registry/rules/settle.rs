@@ -597,7 +597,7 @@ impl Registry {
         let Some(known) = self.chain(&chain) else { return };
         if known.is_path(serial) {
             self.edit_client(serial, |client| client.is_marked = true);
-            let about = self.client(serial).map(Client::sockets).unwrap_or_default();
+            let about = self.client(serial).map_or_default(Client::sockets);
             return self.note(RegistryEvent {
                 about,
                 session: None,

@@ -82,7 +82,7 @@ impl Registry {
         let moves = account.is_some_and(|it| it.chain != *chain) && chain.numbered().is_some();
         let (known, elsewhere) = if moves { (None, owner) } else { (owner, None) };
         let user = checked.and_then(CheckedSignIn::holder);
-        let rivals = user.map(|user| self.rivals_of(chain, user, known)).unwrap_or_default();
+        let rivals = user.map_or_default(|user| self.rivals_of(chain, user, known));
         // A client that resumes, or replaces another client of its user, adds nobody to the room.
         let has_seat = known.is_some() || !rivals.is_empty();
         let mut predecessors = known.iter().chain(&rivals).filter_map(|it| self.account_of(*it));
@@ -342,7 +342,7 @@ impl Registry {
     }
 
     fn welcome(&mut self, node: Serial, session: SessionId, is_resumed: bool) {
-        let chain = self.client(node).map(|client| client.chain.clone()).unwrap_or_default();
+        let chain = self.client(node).map_or_default(|client| client.chain.clone());
         self.certify(node, &chain);
         self.send_notification(session, Notification::Welcome { node, chain, is_resumed });
     }

@@ -271,7 +271,7 @@ impl Script {
         let present = present.and_then(|client| self.registry.account_of(client));
         let link = match args.take_key("link") {
             Some(number) => self.links[number.parse::<usize>()? - 1],
-            None => present.map(|account| account.word(part).link).unwrap_or_default(),
+            None => present.map_or_default(|account| account.word(part).link),
         };
         Ok(self.apply(match what {
             "leave" => Command::Leave { session },
@@ -352,7 +352,7 @@ impl Script {
         let asker = self.registry.account_at(session).ok_or("it has no client")?;
         let Company { is_present: Sides([tail, head]), absent_ms } =
             self.registry.company_of(asker, self.registry.now());
-        let absent = absent_ms.map(|ms| format!(" absent={ms}")).unwrap_or_default();
+        let absent = absent_ms.map_or_default(|ms| format!(" absent={ms}"));
         Ok(format!("{name}: tail={tail} head={head}{absent}\n"))
     }
 

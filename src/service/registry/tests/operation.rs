@@ -1,5 +1,7 @@
 //! The golden scripts' command for an operator's operations, and the limit of join policies.
 
+use std::assert_matches;
+
 use super::*;
 use crate::base::limits::TERMS_MAX;
 
@@ -108,6 +110,6 @@ fn an_operation_whose_batch_is_proposed_twice_has_one_verdict() {
         batch: Some(BatchId { instance: InstanceId(1), incarnation: Incarnation(1), number: 1 }),
         commands: vec![Command::Operate(Box::new(operation))],
     };
-    assert!(matches!(registry.apply(&proposal).operation_verdicts[..], [(7, Ok(_))]));
+    assert_matches!(registry.apply(&proposal).operation_verdicts[..], [(7, Ok(_))]);
     assert_eq!(registry.apply(&proposal).operation_verdicts, []);
 }

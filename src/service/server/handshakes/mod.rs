@@ -174,7 +174,7 @@ impl HandshakePacer {
     }
 
     fn commit_backlog(&self) -> usize {
-        self.commands.upgrade().map_or(0, |queue| queue.max_capacity() - queue.capacity())
+        self.commands.upgrade().map_or_default(|queue| queue.max_capacity() - queue.capacity())
     }
 
     /// Admits the next batch of handshake steps, whose size depends on how long the previous round
@@ -231,7 +231,7 @@ impl HandshakePacer {
 
     /// Returns the number of handshakes that are queued for their turn.
     pub(super) fn waiting(&self) -> usize {
-        self.state().busy.as_ref().map_or(0, |busy| busy.queue.len())
+        self.state().busy.as_ref().map_or_default(|busy| busy.queue.len())
     }
 
     /// Returns whether handshakes have been paced without a break for at least `BEHIND_AFTER`,

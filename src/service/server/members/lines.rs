@@ -87,7 +87,7 @@ impl LineCache {
         let attributes = registry.attributes_of(account.client);
         let changed = attributes.filter(|_| current).and_then(|it| it.data.as_deref());
         let data = changed.unwrap_or(&account.profile.data);
-        let grants = attributes.map(|it| it.grants).unwrap_or_default();
+        let grants = attributes.map_or_default(|it| it.grants);
         let message = ListedMember {
             node: MemberId::from_raw(account.client.0),
             rank: rank.0,

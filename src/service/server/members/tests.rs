@@ -102,7 +102,7 @@ impl TestRoom {
     fn set_state(&self, id: u64, data: &[u8]) {
         let (registry, chain) = (mutex::lock(&self.registry), ChainName::default());
         let (_, epoch) = registry.host_of(&chain).unwrap();
-        let version = registry.room(&chain).map_or(0, |room| room.state.version);
+        let version = registry.room(&chain).map_or_default(|room| room.state.version);
         drop(registry);
         self.act_as_host(
             id,

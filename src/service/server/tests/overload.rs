@@ -1,6 +1,8 @@
 //! Tests of how an instance treats clients when it is full, slow, or fuller than the other
 //! instances.
 
+use std::assert_matches;
+
 use super::{
     protocol_2::{V2Client, next_sign_in, sign_in, welcomed},
     *,
@@ -51,7 +53,7 @@ async fn the_registry_hears_of_an_awaited_member_that_is_turned_away() {
     bench.options.send_modify(|options| options.connections_max = 2);
     let _occupant = bench.waiting().await;
     assert_eq!(V2Client::start(&bench, &sign_in()).await.hear().await["code"], "NOT_READY");
-    assert!(matches!(bench.command().await, Command::TurnedAway(_)));
+    assert_matches!(bench.command().await, Command::TurnedAway(_));
 }
 
 #[tokio::test]
@@ -141,7 +143,7 @@ async fn clients_that_give_up_on_their_welcome_extend_a_recovery() {
         let client = V2Client::start(&bench, &sign_in()).await;
         next_sign_in(&mut bench).await;
         drop(client);
-        assert!(matches!(bench.command().await, Command::Disconnect { .. }));
+        assert_matches!(bench.command().await, Command::Disconnect { .. });
     }
     assert_eq!(bench.command().await, Command::Behind(InstanceId(1)));
 }

@@ -1,5 +1,7 @@
 //! Tests of protocol 2 sessions.
 
+use std::assert_matches;
+
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
@@ -124,8 +126,8 @@ async fn a_pipelined_leave_keeps_its_connect_from_being_cancelled() {
         drop(client);
         let connect = bench.queued().await;
         let leave = bench.queued().await;
-        assert!(matches!(leave.command, Command::Leave { .. }), "{between}: {leave:?}");
-        assert!(matches!(bench.command().await, Command::Disconnect { .. }));
+        assert_matches!(leave.command, Command::Leave { .. }, "{between}: {leave:?}");
+        assert_matches!(bench.command().await, Command::Disconnect { .. });
         assert!(connect.is_wanted() && leave.is_wanted());
         drop(leave);
         assert!(!connect.is_wanted());
@@ -159,7 +161,7 @@ async fn connect_and_leave_apply_despite_an_immediate_reset() {
     client.write_all([&sign_in(), r#"{"msg":"LEAVE"}"#].concat().as_bytes()).await.unwrap();
     reset(client);
     next_sign_in(&mut bench).await;
-    assert!(matches!(bench.command().await, Command::Leave { .. }));
+    assert_matches!(bench.command().await, Command::Leave { .. });
 }
 
 /// Writes to the closed connection fail before the server has read the client's LEAVE.

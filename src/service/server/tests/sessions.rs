@@ -2,6 +2,7 @@
 //! registry.
 
 use std::{
+    assert_matches,
     io::{Read, Write},
     net::TcpStream as StdStream,
     process::{Command as Process, Stdio},
@@ -323,11 +324,11 @@ async fn a_disconnect_cancels_the_queued_request() {
     let request = bench.queued().await;
     client.shutdown().await.unwrap();
     let half_close = bench.queued().await;
-    assert!(matches!(half_close.command, Command::HalfClose { .. }));
+    assert_matches!(half_close.command, Command::HalfClose { .. });
     assert!(request.is_wanted() && half_close.is_wanted(), "it may still read");
     reset(client);
     let disconnect = bench.queued().await;
-    assert!(matches!(disconnect.command, Command::Disconnect { .. }));
+    assert_matches!(disconnect.command, Command::Disconnect { .. });
     bench.all_gone().await;
     assert!(!request.is_wanted());
     assert!(disconnect.is_wanted() && half_close.is_wanted(), "the session's end is told");

@@ -334,7 +334,7 @@ fn is_blank(disk: &dyn Disk, path: &Path, identity: Identity) -> Result<bool, St
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{assert_matches, fs};
 
     use super::{
         identity::{FORMAT, parse_identity},
@@ -372,12 +372,12 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let held = DataDir::open(temp.path(), NODE, None).unwrap();
         let error = DataDir::open(temp.path(), NODE, None).unwrap_err();
-        assert!(matches!(&error, StorageError::Locked { .. }), "{error}");
+        assert_matches!(&error, StorageError::Locked { .. }, "{error}");
         assert!(error.to_string().contains("another process"), "{error}");
         assert!(error.to_string().contains(&temp.path().display().to_string()), "{error}");
         drop(held);
         let error = DataDir::open(temp.path(), InstanceId(4), None).unwrap_err();
-        assert!(matches!(error, StorageError::Foreign { .. }), "{error}");
+        assert_matches!(error, StorageError::Foreign { .. }, "{error}");
         assert_eq!(error.exit_code(), 78);
     }
 
@@ -401,7 +401,7 @@ mod tests {
         fs::create_dir(temp.path().join(SNAPSHOT_DIR)).unwrap();
         fs::write(temp.path().join(SNAPSHOT_DIR).join("1.snap"), "x").unwrap();
         let error = DataDir::open(temp.path(), NODE, None).unwrap_err();
-        assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+        assert_matches!(error, StorageError::Damaged { .. }, "{error}");
     }
 
     #[test]

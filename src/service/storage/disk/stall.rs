@@ -80,7 +80,7 @@ impl StallMonitor {
     /// Returns the highest latency of the last few seconds, a shorter period than [`Self::slowest`]
     /// covers. A latency older than `RECENT` stays until the next measurement replaces it.
     pub(crate) fn recent(&self) -> Duration {
-        self.state().recent.map(|(time, _)| time).unwrap_or_default()
+        self.state().recent.map_or_default(|(time, _)| time)
     }
 
     /// Returns the highest latency in the last two measurement windows (`WINDOW`). The value does

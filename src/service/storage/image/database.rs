@@ -99,7 +99,7 @@ impl OpenImage for Database {
     }
 
     fn bytes(&self) -> u64 {
-        self.data.metadata().map(|metadata| metadata.len()).unwrap_or_default()
+        self.data.metadata().map_or_default(|metadata| metadata.len())
     }
 }
 

@@ -139,6 +139,8 @@ pub(super) fn pages_of(
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
     use crate::{storage::RunningDigest, telemetry::metrics::Metrics};
 
@@ -163,12 +165,12 @@ mod tests {
         let many = BATCH_PAGES as u64 * PAGE_RECORDS;
         assert!(unsaved.note((0..many).map(Serial)), "but it should not rest now");
         assert!(!unsaved.note((0..8 * many).map(Serial)));
-        assert!(matches!(take(&mut unsaved), Some(ImageChanges::Numbers(..))));
+        assert_matches!(take(&mut unsaved), Some(ImageChanges::Numbers(..)));
         let pages = |count: usize| (0..count as u64).map(|page| Serial(page * PAGE_RECORDS));
         let _ = unsaved.note(pages(ENCODED_AT_ONCE_MAX));
-        assert!(matches!(take(&mut unsaved), Some(ImageChanges::Pages(..))));
+        assert_matches!(take(&mut unsaved), Some(ImageChanges::Pages(..)));
         let _ = unsaved.note(pages(ENCODED_AT_ONCE_MAX + 1));
-        assert!(matches!(take(&mut unsaved), Some(ImageChanges::Numbers(..))));
+        assert_matches!(take(&mut unsaved), Some(ImageChanges::Numbers(..)));
     }
 
     #[test]
@@ -179,8 +181,8 @@ mod tests {
         assert!(unsaved.pages.is_empty() && !unsaved.note(far_apart));
         assert_eq!((unsaved.pages.len(), metrics.image_given_up.get()), (0, 1));
         assert!(!unsaved.note([Serial(1)]), "nothing more is gathered");
-        assert!(matches!(take(&mut unsaved), Some(ImageChanges::Whole(..))));
+        assert_matches!(take(&mut unsaved), Some(ImageChanges::Whole(..)));
         assert!(!unsaved.note([Serial(1)]));
-        assert!(matches!(take(&mut unsaved), Some(ImageChanges::Pages(..))));
+        assert_matches!(take(&mut unsaved), Some(ImageChanges::Pages(..)));
     }
 }

@@ -179,7 +179,7 @@ fn ranges(db: &sled::Db, parts: u64) -> Result<Vec<Range>, Unusable> {
     let number = |pair: sled::Result<Option<(sled::IVec, sled::IVec)>>| -> Result<u64, Unusable> {
         let pair = pair.map_err(unusable)?;
         let page = pair.and_then(|(key, _)| key.get(1..9)?.try_into().ok());
-        Ok::<_, Unusable>(page.map_or(0, u64::from_be_bytes))
+        Ok::<_, Unusable>(page.map_or_default(u64::from_be_bytes))
     };
     let (first, last) = (number(db.first())?, number(db.get_lt(STAMP))?);
     let step = last.saturating_sub(first) / parts + 1;
@@ -259,6 +259,8 @@ fn unusable(error: sled::Error) -> Unusable {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
 
     #[test]
@@ -267,11 +269,11 @@ mod tests {
         let kinds = [PermissionDenied, ReadOnlyFilesystem, StorageFull].map(io::Error::from);
         for error in kinds.into_iter().chain([platform::files::a_failure()]) {
             let error = unusable(sled::Error::Io(error));
-            assert!(matches!(error, Unusable::Io(_)), "{error:?}");
+            assert_matches!(error, Unusable::Io(_));
         }
         let error = unusable(sled::Error::Io(io::ErrorKind::UnexpectedEof.into()));
-        assert!(matches!(error, Unusable::Damaged(_)), "{error:?}");
+        assert_matches!(error, Unusable::Damaged(_));
         let error = unusable(sled::Error::Corruption { at: None, bt: () });
-        assert!(matches!(error, Unusable::Damaged(_)), "{error:?}");
+        assert_matches!(error, Unusable::Damaged(_));
     }
 }

@@ -93,7 +93,7 @@ impl OldDirectory {
     fn replay_log(&mut self, disk: &dyn Disk) -> Result<(), StorageError> {
         let dir = data_dir::raft_dir(&self.path);
         let log = OfflineLog::open_as(disk, &dir, self.identity.log_id(), WalFormat::Unversioned)?;
-        let end = self.log.insert(log.summary()).last.map_or(0, |last| last.index + 1);
+        let end = self.log.insert(log.summary()).last.map_or_default(|last| last.index + 1);
         if let Some(what) = self.last().and_then(|at| contradiction(at, log.id_at(at.index))) {
             return Err(self.refusal(&format!("the snapshot does not fit: {what}")));
         }
@@ -130,7 +130,7 @@ impl OldDirectory {
     }
 
     fn next(&self) -> u64 {
-        self.last().map_or(0, |last| last.index + 1)
+        self.last().map_or_default(|last| last.index + 1)
     }
 
     fn refusal(&self, why: &dyn std::fmt::Display) -> StorageError {

@@ -234,7 +234,7 @@ fn load_registry(
             way_out: data_dir::REMEDY,
         });
     }
-    let next = at.last_log_id.map_or(0, |last| last.index + 1);
+    let next = at.last_log_id.map_or_default(|last| last.index + 1);
     let mut newer = None;
     log.for_each(next, |entry| {
         newer = newer.or_else(|| check_entry(&entry, Rules::NEWEST).err());

@@ -88,7 +88,7 @@ impl CheckReport {
             return None; // a foreign log's vote is irrelevant
         }
         let log = self.log.as_ref().ok()?.as_ref()?;
-        let vote = log.vote.map_or(0, |vote| vote.leader_id.term);
+        let vote = log.vote.map_or_default(|vote| vote.leader_id.term);
         let newest = self.image.applied().max(self.snapshot.applied()).max(log.last);
         older_vote(vote, newest)
     }

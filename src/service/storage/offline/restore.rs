@@ -83,7 +83,7 @@ pub fn restore(
     let (cluster, history) = (ClusterId(random()?), HistoryId(random()?));
     let identity = Identity { cluster, seal: cluster, node, initialised: true, store: None };
     let identity = found(&RealDisk, data_dir, identity, at.last_log_id, member, |store, at| {
-        let index = at.last_log_id.map_or(0, |entry| entry.index);
+        let index = at.last_log_id.map_or_default(|entry| entry.index);
         registry.members_changed(index, [(node, Some(store))]);
         let mut dataset = registry.dataset().clone();
         dataset.meta.history = Some(history);
@@ -101,8 +101,8 @@ fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSnapshot, StorageError> {
 
 /// Returns the id of the entry that represents the restore, and the vote for its new term.
 fn next_entry(last: Option<LogId>, node: InstanceId) -> (LogId, Vote) {
-    let term = last.map_or(0, |last| last.committed_leader_id().term) + 1;
-    let index = last.map_or(0, |last| last.index + 1);
+    let term = last.map_or_default(|last| last.committed_leader_id().term) + 1;
+    let index = last.map_or_default(|last| last.index + 1);
     let leader = CommittedLeaderIdOf::<TypeConfig>::new(term, node.0);
     (LogId::new(leader, index), Vote::new(term, node.0))
 }

@@ -1,6 +1,6 @@
 //! Fuzz target for the snapshot reader, whose input comes from disks, backups and other instances.
 
-use std::{fs, path::Path};
+use std::{assert_matches, fs, path::Path};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -123,5 +123,5 @@ fn a_record_that_cannot_be_read_spoils_a_snapshot_with_right_checksums() {
     };
     assert!(open(&bytes).is_ok());
     let refused = open(&spoiled.expect("some byte matters")).expect_err("it is not whole");
-    assert!(matches!(refused, Unusable::Damaged(_)), "{refused:?}");
+    assert_matches!(refused, Unusable::Damaged(_));
 }

@@ -169,7 +169,7 @@ pub(super) fn fill(
 
 /// Returns the name of a snapshot in its data directory.
 pub(super) fn path_of(directory: &Path, at: &SnapshotMeta) -> PathBuf {
-    let index = at.last_log_id.map_or(0, |last| last.index);
+    let index = at.last_log_id.map_or_default(|last| last.index);
     directory.join(format!("{index:020}.snap"))
 }
 

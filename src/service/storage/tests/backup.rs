@@ -1,5 +1,7 @@
 //! Tests backups, and the clusters that are restored from them.
 
+use std::assert_matches;
+
 use openraft::{
     EntryPayload,
     storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _},
@@ -113,7 +115,7 @@ async fn entries_that_only_the_log_has_are_in_the_backup() {
         assert!(contents(dir.path()) == before, "a backup changes nothing");
         let bytes = fs::read(&file).unwrap();
         let error = storage::backup(dir.path(), &file).unwrap_err();
-        assert!(matches!(error, StorageError::Unfit { .. }), "{error}");
+        assert_matches!(error, StorageError::Unfit { .. }, "{error}");
         assert_eq!(fs::read(&file).unwrap(), bytes, "nothing is overwritten");
 
         let new = room.path().join(format!("{applied}.new"));
@@ -165,18 +167,18 @@ async fn a_received_backup_is_verified_or_discarded() {
     };
     for cut in [0, 1, bytes.len() / 2, bytes.len() - 1] {
         let error = receive(&bytes[..cut]).unwrap_err();
-        assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+        assert_matches!(error, StorageError::Damaged { .. }, "{error}");
     }
     assert_eq!(fs::read_dir(room.path()).unwrap().count(), 1, "nothing is left of those");
     assert_eq!(receive(&bytes).unwrap(), made);
     assert_eq!(fs::read(&taken).unwrap(), bytes);
     // An existing file is never overwritten, even if it was created after the draft.
-    assert!(matches!(receive(&bytes), Err(StorageError::Unfit { .. })));
+    assert_matches!(receive(&bytes), Err(StorageError::Unfit { .. }));
     fs::remove_file(&taken).unwrap();
     let mut late = storage::BackupDraft::create(&taken).unwrap();
     late.write(&bytes).unwrap();
     fs::write(&taken, "a person's letters").unwrap();
-    assert!(matches!(late.finish(), Err(StorageError::Unfit { .. })));
+    assert_matches!(late.finish(), Err(StorageError::Unfit { .. }));
     assert_eq!(fs::read(&taken).unwrap(), b"a person's letters");
     assert_eq!(fs::read_dir(room.path()).unwrap().count(), 2);
 }
@@ -237,13 +239,13 @@ async fn restore_overwrites_nothing_and_a_partial_restore_is_refused() {
     storage::backup(dir.path(), &file).unwrap();
     for (from, to) in [(&file, dir.path()), (&file, &file), (&room.path().join("no"), &new)] {
         let error = storage::restore(from, to, NEW_NODE, member()).unwrap_err();
-        assert!(matches!(error, StorageError::Unfit { .. }), "{error}");
+        assert_matches!(error, StorageError::Unfit { .. }, "{error}");
         assert_eq!(error.exit_code(), 2);
     }
     storage::restore(&file, &new, NEW_NODE, member()).unwrap();
     fs::remove_file(new.join("identity.json")).unwrap();
     let error = DataDir::open(&new, NEW_NODE, None).unwrap_err();
-    assert!(matches!(error, StorageError::Damaged { .. }), "{error}");
+    assert_matches!(error, StorageError::Damaged { .. }, "{error}");
 }
 
 #[tokio::test]
@@ -263,7 +265,7 @@ async fn a_refused_directory_is_never_started_and_can_still_be_backed_up() {
     // A restore that is interrupted leaves the marker file, and no identity.
     fs::remove_file(dir.path().join("identity.json")).unwrap();
     let error = storage::check(dir.path()).unwrap_err();
-    assert!(matches!(error, StorageError::Refused { .. }), "{error}");
+    assert_matches!(error, StorageError::Refused { .. }, "{error}");
 }
 
 #[tokio::test]
@@ -295,7 +297,7 @@ async fn backup_refuses_a_locked_directory_or_missing_entries() {
     // A directory that is in use is left alone.
     let held = DataDir::open(dir.path(), NODE, None).unwrap();
     let error = storage::backup(dir.path(), &file).unwrap_err();
-    assert!(matches!(error, StorageError::Locked { .. }), "{error}");
+    assert_matches!(error, StorageError::Locked { .. }, "{error}");
     drop(held);
     // The backup fails if the log was purged, and there is neither an image nor a snapshot.
     storage::backup(dir.path(), &file).unwrap();

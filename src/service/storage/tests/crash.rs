@@ -92,14 +92,14 @@ async fn a_killed_process_loses_only_what_was_not_flushed() {
             writing.follow(model.step());
         }
         if round % 3 == 0 {
-            let last = model.at.last_log_id.map_or(0, |last| last.index);
+            let last = model.at.last_log_id.map_or_default(|last| last.index);
             assert!(soon(writing.progress.reaches(last)).await);
         }
         let durable = writing.progress.durable();
         // The writer goes on while the files are copied, as it would until the kill.
         let killed = copy_of(dir.path());
         let copy = DataDir::open(killed.path(), NODE, None).unwrap();
-        let last = model.at.last_log_id.map_or(0, |last| last.index);
+        let last = model.at.last_log_id.map_or_default(|last| last.index);
         let restored = restore(&copy, ends(None, last)).unwrap();
         model.assert_was(&restored, "after a kill");
         if restored.image.is_some() {

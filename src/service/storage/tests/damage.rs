@@ -1,7 +1,7 @@
 //! Tests that a damaged file is either rebuilt from another source or refused. A start must never
 //! load a registry that is too old for the log to bring up to date.
 
-use std::collections::BTreeSet;
+use std::{assert_matches, collections::BTreeSet};
 
 use super::{backup::contents, *};
 use crate::storage::{
@@ -144,7 +144,7 @@ async fn an_image_that_contradicts_its_stamp_is_damaged() {
         drop(db);
         let dir = DataDir::open(copy.path(), NODE, None).unwrap();
         let found = sled_store(&dir, image::Options::default()).open();
-        assert!(matches!(found, Ok(FoundImage::Damaged(_))), "number {number} goes unseen");
+        assert_matches!(found, Ok(FoundImage::Damaged(_)), "number {number} goes unseen");
     }
 }
 
@@ -263,7 +263,7 @@ async fn files_of_another_cluster_are_refused() {
         image::dirs::copy(&theirs.path().join(part), &copy.path().join(part)).unwrap();
         let dir = DataDir::open(copy.path(), NODE, None).unwrap();
         let error = restore(&dir, ends(None, 29)).unwrap_err();
-        assert!(matches!(error, StorageError::Foreign { .. }), "{part}: {error}");
+        assert_matches!(error, StorageError::Foreign { .. }, "{part}: {error}");
     }
 }
 

@@ -2,7 +2,7 @@
 //! wrote its fixtures itself. The fixtures of the first numbered rules version were generated
 //! before its release, with `EMNETCHAIN_REWRITE_BYTES_THAT_USERS_HAVE_ON_DISK=yes`.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{assert_matches, collections::BTreeSet, path::PathBuf};
 
 use openraft::{
     EntryPayload, RaftSnapshotBuilder as _,
@@ -95,7 +95,7 @@ async fn a_directory_of_version_0_2_0_is_checked_and_backed_up_and_left_alone() 
     assert!(log.is_err(), "{log:?}");
     let registry = dir.path().join("registry");
     let found = RealDisk.image_store(&registry, ClusterId(cluster)).open().unwrap();
-    assert!(matches!(found, FoundImage::Damaged(_)), "{found:?}");
+    assert_matches!(found, FoundImage::Damaged(_));
 }
 
 #[test]

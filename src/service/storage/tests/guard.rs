@@ -1,6 +1,8 @@
 //! Tests that applied entries are never truncated, overwritten or replaced, and that the instance
 //! stops if a leader contradicts them.
 
+use std::assert_matches;
+
 use openraft::{
     EntryPayload,
     storage::{IOFlushed, RaftLogStorage as _, RaftStateMachine as _},
@@ -77,7 +79,7 @@ impl Opened {
     #[track_caller]
     fn assert_refused(&self, operations: u64, named: [LogId; 2]) {
         let fault = self.faults.current().expect("it is reported");
-        assert!(matches!(&*fault, Fault::Data(_)), "{fault}");
+        assert_matches!(&*fault, Fault::Data(_), "{fault}");
         let text = fault.to_string();
         assert!(named.iter().all(|id| text.contains(&id.to_string())), "{named:?}: {text}");
         assert_eq!(self.disk.operations(), operations, "something was written");
@@ -90,7 +92,7 @@ async fn applied_entries_are_never_truncated() {
         let mut opened = filled_stores().await;
         let operations = opened.disk.operations();
         assert!(soon(opened.stores.log.truncate_after(after)).await.is_err());
-        let cut = own(after.map_or(0, |after| after.index + 1));
+        let cut = own(after.map_or_default(|after| after.index + 1));
         opened.assert_refused(operations, [cut, own(APPLIED - 1)]);
         assert_eq!(opened.stores.log.last(), Some(own(WRITTEN - 1)));
     }

@@ -1,6 +1,6 @@
 //! The state machine as openraft drives it.
 
-use std::collections::BTreeSet;
+use std::{assert_matches, collections::BTreeSet};
 
 use futures_util::stream;
 use openraft::{
@@ -135,7 +135,7 @@ async fn the_lock_lasts_until_the_last_write() {
     let (temp, mut dir) = new_dir();
     let ((machine, _, mut progress), _effects) = open(&mut dir, LogEnds::default());
     drop(dir);
-    assert!(matches!(DataDir::open(temp.path(), NODE, None), Err(StorageError::Locked { .. })));
+    assert_matches!(DataDir::open(temp.path(), NODE, None), Err(StorageError::Locked { .. }));
     drop(machine);
     soon(progress.ended()).await;
     DataDir::open(temp.path(), NODE, None).unwrap();
@@ -247,7 +247,7 @@ async fn applying_stops_at_an_unsupported_rules_version() {
     let error = machine.apply(stream::iter(behind)).await.unwrap_err();
     assert_names_both_versions(&error.to_string());
     let fault = faults.current().expect("the instance ends");
-    assert!(matches!(*fault, fault::Fault::Data(_)), "{fault}");
+    assert_matches!(*fault, fault::Fault::Data(_), "{fault}");
     assert!(fault.to_string().contains("entry 3 of the raft log"), "{fault}");
     assert_eq!(machine.applied_state().await.unwrap().0, Some(log_id(2)));
     assert_eq!(view.read(|registry| registry.rules()), Rules::NEWEST);

@@ -67,7 +67,7 @@ impl Model {
     /// Simulates an entry that adds, changes and removes a few records. Returns the input for the
     /// image writer.
     fn step(&mut self) -> Step {
-        let index = self.at.last_log_id.map_or(0, |last| last.index + 1);
+        let index = self.at.last_log_id.map_or_default(|last| last.index + 1);
         let mut changed = Vec::new();
         for _ in 0..self.random.under(6) {
             let fresh = self.image.meta.next_serial;

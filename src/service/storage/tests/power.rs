@@ -249,12 +249,12 @@ async fn what_is_missing(disk: &SimDisk, acknowledged: &Acknowledged) -> Result<
     if vote < acknowledged.vote {
         return Err(format!("the vote {:?} is now {vote:?}", acknowledged.vote));
     }
-    let end = process.stores.log.last().map_or(0, |last| last.index + 1);
+    let end = process.stores.log.last().map_or_default(|last| last.index + 1);
     if end < acknowledged.end {
         return Err(format!("the log ends at {end} instead of {}", acknowledged.end));
     }
     let applied = process.stores.machine.applied_state().await.unwrap().0;
-    let next = applied.map_or(0, |applied| applied.index + 1);
+    let next = applied.map_or_default(|applied| applied.index + 1);
     process.apply(next..end).await.map_err(|error| error.to_string())?;
     let clients = process.stores.view.read(|registry| registry.totals().clients);
     if clients != end { Err(format!("{clients} clients of {end} are there")) } else { Ok(()) }

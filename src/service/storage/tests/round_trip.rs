@@ -1,6 +1,6 @@
 //! Tests that written data is read back unchanged.
 
-use std::collections::BTreeMap;
+use std::{assert_matches, collections::BTreeMap};
 
 use openraft::storage::RaftLogStorage as _;
 use tokio::sync::mpsc;
@@ -137,12 +137,12 @@ async fn a_check_reports_and_changes_nothing() {
 
     fs::write(temp.path().join("registry/conf"), "rubbish, and more of it").unwrap();
     let report = check(temp.path()).unwrap();
-    assert!(matches!(report.image, Finding::Damaged { .. }), "{report}");
+    assert_matches!(report.image, Finding::Damaged { .. }, "{report}");
     assert!(report.covers(20) && !report.covers(21));
     assert!(report.is_damaged());
 
     let _held = DataDir::open(temp.path(), NODE, None).unwrap();
-    assert!(matches!(check(temp.path()), Err(StorageError::Locked { .. })));
+    assert_matches!(check(temp.path()), Err(StorageError::Locked { .. }));
 }
 
 /// sled writes even when it only opens, so the image must wait until the log is accepted.
@@ -156,7 +156,7 @@ async fn a_start_that_the_log_refuses_changes_nothing() {
     let before = contents(dir.path());
     let ((effects, _brought_about), (faults, _)) = (mpsc::channel(1), fault::channel());
     let opened = Stores::open(dir.path(), NODE, None, effects, &Metrics::new(), &faults);
-    assert!(matches!(opened, Err(StorageError::Log(LogError::Damaged { .. }))), "{opened:?}");
+    assert_matches!(opened, Err(StorageError::Log(LogError::Damaged { .. })));
     assert_eq!(contents(dir.path()), before);
 }
 

@@ -1,7 +1,7 @@
 //! Tests on an in-memory disk which of two snapshots becomes current, and that snapshots survive
 //! power cuts.
 
-use std::io;
+use std::{assert_matches, io};
 
 use super::*;
 use crate::storage::{
@@ -192,10 +192,10 @@ fn a_backup_leaves_its_own_size_and_64_mib_free_and_no_file_behind() {
     assert!(back_up(&|_| 2 * size + RESERVE).is_ok());
     for space in [0, RESERVE, 2 * size + RESERVE - 1] {
         let refusal = back_up(&|_| space).unwrap_err();
-        assert!(matches!(refusal, BackupFault::NoSpace { free } if free == space), "{refusal}");
+        assert_matches!(refusal, BackupFault::NoSpace { free } if free == space, "{refusal}");
     }
     let taken_meanwhile = back_up(&|written| if written < size / 2 { u64::MAX } else { RESERVE });
-    assert!(matches!(taken_meanwhile, Err(BackupFault::NoSpace { .. })));
+    assert_matches!(taken_meanwhile, Err(BackupFault::NoSpace { .. }));
     assert_eq!(stored(), [0; 0]);
 }
 

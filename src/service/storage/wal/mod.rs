@@ -311,7 +311,7 @@ pub(super) fn create(
     beginning: Beginning,
 ) -> Result<StoreId, LogError> {
     let Beginning { vote, purged, store } = beginning;
-    let first = purged.map_or(0, |purged| purged.index + 1);
+    let first = purged.map_or_default(|purged| purged.index + 1);
     disk.create_dir(dir)?;
     for name in disk.names(dir)?.iter().filter(|name| parse_segment_name(name).is_some()) {
         disk.remove(&dir.join(name))?;

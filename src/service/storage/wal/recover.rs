@@ -143,7 +143,7 @@ impl Replay<'_> {
     /// Returns the log, and the length of the torn write at its end.
     fn run(&mut self) -> Result<(Log, u64), LogError> {
         let state_path = self.dir.join(STATE_NAME);
-        let next = self.state.purged.as_ref().map_or(0, |purged| purged.index + 1);
+        let next = self.state.purged.as_ref().map_or_default(|purged| purged.index + 1);
         let Some(&first) = self.state.segments.first().filter(|first| **first <= next) else {
             let what = format!("no segment has the entries from {next} on");
             return Err(LogError::damaged(&state_path, 0, what));

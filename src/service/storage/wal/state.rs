@@ -161,7 +161,7 @@ impl StateFile {
             return Err(LogError::damaged(file.path(), 0, what));
         }
         let noted = noted.filter(|noted| noted.generation == state.generation);
-        let durable = state.durable.max(noted.map_or(0, |noted| noted.durable));
+        let durable = state.durable.max(noted.map_or_default(|noted| noted.durable));
         let file = Self { file, next_slot, one_copy: None, seal };
         Ok(OpenedState { file, state, one_slot_stale, durable })
     }

@@ -326,7 +326,7 @@ impl LogWriter {
         let (first, keep, last) = {
             let log = self.shared.lock();
             let last = after.max(log.purged);
-            let first = last.as_ref().map_or(0, |last| last.index + 1);
+            let first = last.as_ref().map_or_default(|last| last.index + 1);
             if first >= log.durable() {
                 return Ok(());
             }

@@ -175,9 +175,9 @@ impl Paths {
     }
 
     pub(super) fn round_trips(&self) -> RoundTrips {
-        let peer = Duration::from_millis(self.remote.as_ref().map_or(0, |it| it.rtt).into());
+        let peer = Duration::from_millis(self.remote.as_ref().map_or_default(|it| it.rtt).into());
         let local = &self.scope.local;
-        let dial_delay = local.page.as_ref().map_or(Duration::ZERO, |page| page.dial_delay);
+        let dial_delay = local.page.as_ref().map_or_default(|page| page.dial_delay);
         RoundTrips { own: local.round_trip, peer, dial_delay }
     }
 

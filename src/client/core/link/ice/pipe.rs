@@ -49,7 +49,7 @@ impl PipeSlot {
 
     pub(super) fn describe(&self, round: u32) -> PipeEnd {
         let pipe = self.pipe.as_ref().filter(|pipe| pipe.round == round);
-        pipe.map(|pipe| pipe.local.clone()).unwrap_or_default()
+        pipe.map_or_default(|pipe| pipe.local.clone())
     }
 
     /// Opens and connects the pipe of this round if the peer has pipes too. Returns whether this

@@ -16,7 +16,7 @@ pub(super) struct FailureTable(BTreeMap<MemberId, (u32, Instant)>);
 
 impl FailureTable {
     pub(super) fn record(&mut self, member: MemberId, now: Instant) {
-        let count = self.0.remove(&member).map_or(0, |(count, _)| count);
+        let count = self.0.remove(&member).map_or_default(|(count, _)| count);
         if self.0.len() == MEMBERS_MAX.get()
             && let Some((&oldest, _)) = self.0.iter().min_by_key(|(_, (_, at))| *at)
         {

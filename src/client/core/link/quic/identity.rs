@@ -116,7 +116,7 @@ impl PinnedKey {
     /// Refuses any other key, with the alert `access_denied`.
     fn verify_key(&self, presented: &[u8]) -> Verified<()> {
         let refusal = || CertificateError::ApplicationVerificationFailure.into();
-        (presented == self.spki).then_some(()).ok_or_else(refusal)
+        (presented == self.spki).ok_or_else(refusal)
     }
 
     fn verify_signature(

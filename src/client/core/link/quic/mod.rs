@@ -458,7 +458,7 @@ impl QuicTransport {
 
     /// Returns the congestion window in bytes, without the floor, or 0 if there is no connection.
     pub(crate) fn window(&self) -> u64 {
-        self.connections.first().map_or(0, |connection| connection.controller.inner_window())
+        self.connections.first().map_or_default(|connection| connection.controller.inner_window())
     }
 
     fn established(&mut self) -> Option<(&mut QuicConnection, &mut LinkStreams)> {

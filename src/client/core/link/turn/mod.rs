@@ -267,7 +267,8 @@ impl Allocation {
                 return;
             }
         };
-        let seconds = response.attribute::<Lifetime>().map_or(0, |lifetime| lifetime.seconds());
+        let seconds =
+            response.attribute::<Lifetime>().map_or_default(|lifetime| lifetime.seconds());
         let (Some(relayed), 1..) = (relayed, seconds) else {
             return self.fail("granted no relayed address or no lifetime");
         };

@@ -135,7 +135,7 @@ impl IncomingMessages {
             {
                 message.bytes = None;
             }
-            taken += message.bytes.as_ref().map_or(0, |_| message.length);
+            taken += message.bytes.as_ref().map_or_default(|_| message.length);
         }
         let message = transport.peers.get_mut(id)?.inbound.message.as_mut()?;
         message.has_turn = taken + message.length <= LARGE_BYTES_MAX;

@@ -228,7 +228,7 @@ impl OutgoingMessages {
         let present = self.active_queues().filter(|queue| !queue.backlog.is_absent());
         let oldest =
             present.filter_map(|queue| Some(queue.messages.front()?.broadcast_bytes)).min();
-        let ahead = oldest.map_or(0, |it| self.broadcast_bytes + broadcast.cost() as u64 - it);
+        let ahead = oldest.map_or_default(|it| self.broadcast_bytes + broadcast.cost() as u64 - it);
         let share = || {
             let senders = transport.logs.senders_since(transport.now() - TRANSFER_TIME_MAX);
             (OVERTAKING_SHARED_BYTES / senders.max(1)).min(OVERTAKING_BYTES_MAX)

@@ -263,5 +263,5 @@ impl MessageTransport {
 }
 
 fn copy_of(frame: &EntryFrame) -> BroadcastCopy {
-    BroadcastCopy { length: frame.chunk.as_ref().map_or(0, |it| it.length), is_reliable: true }
+    BroadcastCopy { length: frame.chunk.as_ref().map_or_default(|it| it.length), is_reliable: true }
 }

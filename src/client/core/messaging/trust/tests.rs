@@ -1,6 +1,7 @@
 //! Signatures and seals against altered, replayed and random input.
 
 use std::{
+    assert_matches,
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -117,13 +118,13 @@ fn a_false_service_cannot_seal_or_open_for_a_known_key() {
 fn a_signed_datagram_passes_once_and_only_in_its_chain_and_time() {
     let (mut sender, mut receiver) = pair();
     let datagrams = Vec::from_iter((0..600).map(|_| signed(&mut sender, TEXT)));
-    assert!(matches!(check(&mut process("b", 2, 0), &datagrams[0]), DatagramVerdict::Unverified));
-    assert!(matches!(check(&mut process("a", 2, 5000), &datagrams[0]), DatagramVerdict::Stale(_)));
+    assert_matches!(check(&mut process("b", 2, 0), &datagrams[0]), DatagramVerdict::Unverified);
+    assert_matches!(check(&mut process("a", 2, 5000), &datagrams[0]), DatagramVerdict::Stale(_));
     for at in [2, 1].into_iter().chain(3..600) {
-        assert!(matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Verified(_)));
+        assert_matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Verified(_));
     }
     for at in [0, 1, 599] {
-        assert!(matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Repeated(_)));
+        assert_matches!(check(&mut receiver, &datagrams[at]), DatagramVerdict::Repeated(_));
     }
 }
 
@@ -132,7 +133,7 @@ fn a_datagram_needs_no_certificate_that_has_come_another_way() {
     let (mut receiver, sender) = (pair().0, process("a", 2, 0));
     let datagram = sender.sign_datagram(1, TEXT, NOW).unwrap();
     let verdict = receiver.check_datagram(MemberId::from_raw(2), &datagram, None, NOW);
-    assert!(matches!(verdict, DatagramVerdict::Verified(_)));
+    assert_matches!(verdict, DatagramVerdict::Verified(_));
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn forgetting_visitors_after_an_outage_distrusts_no_newcomer_and_admits_no_repla
     let early = SignedDatagram { certificate, ..early };
     let from = MemberId::from_raw(1);
     let verdict = receiver.check_datagram(from, &early, None, at(HOUR));
-    assert!(matches!(verdict, DatagramVerdict::Verified(_)));
+    assert_matches!(verdict, DatagramVerdict::Verified(_));
     receiver.clock.handle_welcome(reading(10_000, HOUR));
     let visitor = MemberCertificate::clone(process("a", 3, 11_000).own().unwrap());
     for log in 1..1100 {
@@ -222,7 +223,7 @@ fn forgetting_visitors_after_an_outage_distrusts_no_newcomer_and_admits_no_repla
     assert!(receiver.is_fresh_datagram(120_000) && !receiver.is_fresh_datagram(11_000));
     assert!(!receiver.may_be_forgotten(11_000), "reliable messages have their own state");
     let verdict = receiver.check_datagram(from, &early, None, at(HOUR + 110_000));
-    assert!(matches!(verdict, DatagramVerdict::Repeated(_)));
+    assert_matches!(verdict, DatagramVerdict::Repeated(_));
 }
 
 #[test]

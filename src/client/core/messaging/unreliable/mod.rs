@@ -128,7 +128,7 @@ impl<L: LinkChannels> UnreliableTurn<'_, L> {
             Keying::Sealed => {
                 let now = self.transport.now();
                 let envelope = self.transport.keyring.seal_datagram(to, bytes, now);
-                for bytes in &envelope.map(|it| self.state.cut(&it)).unwrap_or_default() {
+                for bytes in &envelope.map_or_default(|it| self.state.cut(&it)) {
                     let kind = MessageKind::Sealed;
                     self.route_own(to, RoutedDatagram { kind, bytes, ..plain });
                 }

@@ -1,5 +1,7 @@
 //! The tracker against pages that the tests write.
 
+use std::assert_matches;
+
 use super::*;
 use crate::{
     base::{
@@ -194,7 +196,7 @@ fn a_query_waits_for_the_service_until_its_timeout() {
 fn a_member_that_gets_its_key_after_an_upgrade_does_not_join_again() {
     let mut list = MemberList::default();
     list.insert(1, member(1));
-    assert!(matches!(list.next_event(true, false), Some(NodeEvent::Joined(_))));
+    assert_matches!(list.next_event(true, false), Some(NodeEvent::Joined(_)));
     let keyed = Member { key: Some(crate::base::keys::MemberKey::from_raw([7; 32])), ..member(1) };
     list.rewind();
     list.insert(1, keyed.clone());

@@ -456,7 +456,8 @@ impl Internet {
     fn dial(&mut self, life: usize, stream: Stream, round_trips: u64) -> Option<Millis> {
         let (now, one_way) = (self.now, self.line_of(life).one_way);
         // A lost SYN is repeated after a second.
-        let wait = self.offline_until(life).map_or(0, |at| (at - now).next_multiple_of(SECOND));
+        let wait =
+            self.offline_until(life).map_or_default(|at| (at - now).next_multiple_of(SECOND));
         let up = one_way + self.line_of(life).standing_queue;
         let time = wait + round_trips * (up + one_way);
         if wait >= DIAL_TIMEOUT || !self.is_up() {
@@ -478,7 +479,7 @@ impl Internet {
         // What is written during a dial leaves when that succeeds.
         let dialled_at = self.dials.get(&(life, way.1)).copied();
         let backoff =
-            self.offline_until(life).filter(|at| dialled_at < Some(*at)).map_or(0, |at| {
+            self.offline_until(life).filter(|at| dialled_at < Some(*at)).map_or_default(|at| {
                 (((at - now).div_ceil(RETRANSMISSION) + 1).next_power_of_two() - 1) * RETRANSMISSION
             });
         let line = self.line_of(life);

@@ -1,6 +1,6 @@
 //! Tests of loading, checking and renewing TLS certificates.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use super::*;
 use crate::{
@@ -153,14 +153,11 @@ fn mismatched_certificates_and_exposed_keys_are_refused() {
     let world = World::new(2);
     let files = world.files(1);
     assert!(Tls::load(files.clone(), name(1)).is_ok());
-    assert!(matches!(Tls::load(files.clone(), name(2)), Err(CertificateFileError::Foreign { .. })));
+    assert_matches!(Tls::load(files.clone(), name(2)), Err(CertificateFileError::Foreign { .. }));
     let elsewhere = NodeName { cluster: ClusterId(1), ..name(1) };
-    assert!(matches!(
-        Tls::load(files.clone(), elsewhere),
-        Err(CertificateFileError::Foreign { .. })
-    ));
+    assert_matches!(Tls::load(files.clone(), elsewhere), Err(CertificateFileError::Foreign { .. }));
     let mixed = TlsFiles { key: world.files(2).key, ..files.clone() };
-    assert!(matches!(Tls::load(mixed, name(1)), Err(CertificateFileError::Unusable { .. })));
+    assert_matches!(Tls::load(mixed, name(1)), Err(CertificateFileError::Unusable { .. }));
     // An unrelated CA is refused on its own, but accepted together with the right CA.
     let other = tempfile::tempdir().unwrap();
     make_certs(other.path(), CLUSTER, &[(InstanceId(1), vec![])]).unwrap();
@@ -186,13 +183,13 @@ async fn plaintext_is_limited_to_loopback_unless_insecure_is_set() {
     let address = |text: &str| text.parse().unwrap();
     for loopback in ["127.0.0.1:7000", "[::1]:7000", "[::ffff:127.0.0.1]:7000"] {
         let chosen = Security::choose(address(loopback), None, false).unwrap();
-        assert!(matches!(chosen, Security::Loopback), "{loopback}");
+        assert_matches!(chosen, Security::Loopback, "{loopback}");
     }
     for outside in ["0.0.0.0:7000", "[::]:7000", "192.0.2.7:7000"] {
         let error = Security::choose(address(outside), None, false).unwrap_err().to_string();
         assert!(error.contains("--raft-tls-cert") && error.contains("--insecure-cluster"));
         let chosen = Security::choose(address(outside), None, true).unwrap();
-        assert!(matches!(chosen, Security::Insecure), "{outside}");
+        assert_matches!(chosen, Security::Insecure, "{outside}");
     }
     let transport = TcpTransport::new(name(1), Security::Loopback, Metrics::new());
     let member = Member::at("192.0.2.7:7000");

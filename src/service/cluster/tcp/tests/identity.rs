@@ -1,5 +1,7 @@
 //! Tests of which peers are accepted: the gate, the store of each raft id, and rolled-back disks.
 
+use std::assert_matches;
+
 use openraft::{raft::VoteRequest, vote::RaftLeaderIdExt as _};
 
 use super::*;
@@ -65,7 +67,7 @@ async fn a_closed_gate_rejects_votes_entries_and_snapshots() {
     assert_eq!(node.term(), term, "raft heard nothing of it");
     // A request for the bootstrap state is still answered.
     let answer = calls.call(&RpcRequest::Introduce, PATIENCE).await;
-    assert!(matches!(answer, Ok(Response::Introduced(_))), "{answer:?}");
+    assert_matches!(answer, Ok(Response::Introduced(_)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,6 @@
 //! Replication over real connections.
 
-use std::fs;
+use std::{assert_matches, fs};
 
 use openraft::{
     EntryPayload, async_runtime::WatchReceiver, raft::AppendEntriesRequest, vote::RaftLeaderId as _,
@@ -64,7 +64,7 @@ async fn three_instances_elect_replicate_forward_and_catch_up_over_tcp() {
             network.propose(target, &Member::default(), None, commands, PATIENCE).await
         }
     };
-    assert!(matches!(propose(to).await, Err(WriteError::Again(_))));
+    assert_matches!(propose(to).await, Err(WriteError::Again(_)));
     assert_eq!(propose(&nodes[leads]).await.unwrap().verdict, Verdict::Applied);
     all_alike(&nodes, 2001).await;
 
@@ -175,7 +175,7 @@ async fn a_snapshot_that_breaks_off_or_is_damaged_leaves_nothing_behind() {
         }
     };
     let answer: Response = frame::decode(&answer.body).unwrap();
-    assert!(matches!(answer, Response::Failed(_)), "{answer:?}");
+    assert_matches!(answer, Response::Failed(_));
     until("no draft", || drafts() == 0).await;
 
     let mut stream = connect().await.unwrap();
@@ -213,7 +213,7 @@ async fn a_leader_that_contradicts_what_was_applied_is_refused_before_raft_hears
         let Err(CallError::Failed(why)) = answer else { panic!("{answer:?}") };
         assert!(why.contains("T99-N2.0"), "{why}");
         let fault = node.faults.current().expect("the instance ends");
-        assert!(matches!(&*fault, fault::Fault::Data(_)), "{fault}");
+        assert_matches!(&*fault, fault::Fault::Data(_), "{fault}");
         assert_eq!(node.term(), term, "raft has heard of it");
     }
 }

@@ -187,7 +187,7 @@ pub(super) async fn authorise(
 ) -> Response {
     let (parts, token) = (request.extensions(), control.token.borrow().clone());
     // An unknown path is a view, because its 404 lists routes.
-    let route = parts.get::<MatchedPath>().map_or("", MatchedPath::as_str).to_owned();
+    let route = parts.get::<MatchedPath>().map_or_default(MatchedPath::as_str).to_owned();
     let class = AccessClass::of(request.method(), &route, control.open);
     let mut facts = RequestFacts::of(&request, &token);
     let other = bearer(request.headers())
@@ -230,7 +230,7 @@ pub(super) async fn authorise(
         }
         Err(denial) => {
             let why = denial.describe(token.is_local(), UserAgent::of(request.headers()));
-            let why = refusal.map(|it| format!("{it}; or else: ")).unwrap_or_default() + &why;
+            let why = refusal.map_or_default(|it| format!("{it}; or else: ")) + &why;
             if route == "/" && request.method() != Method::POST {
                 return sign_in::ask(would_expose_token(&request), StatusCode::FORBIDDEN, &why);
             }

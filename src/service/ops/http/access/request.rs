@@ -132,7 +132,7 @@ fn is_loopback_name(authority: &str) -> bool {
         Some((name, port)) if port.bytes().all(|c| c.is_ascii_digit()) => name,
         Some(_) | None => authority,
     };
-    let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']'));
+    let bare = name.strip_circumfix('[', ']');
     let address = match bare {
         Some(bare) => bare.parse().ok().map(IpAddr::V6),
         None => name.parse().ok().map(IpAddr::V4),

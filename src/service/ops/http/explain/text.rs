@@ -120,7 +120,7 @@ fn of_side(
     let facing = neighbour.map(|neighbour| neighbour.socket(part.opposite()));
     match client.side(part) {
         Side::Linked { since, by } => {
-            let partner = facing.map(ToString::to_string).unwrap_or_default();
+            let partner = facing.map_or_default(ToString::to_string);
             let by = match by {
                 LinkedBy::Gather => "the clients between them were unresponsive and were cut off",
                 LinkedBy::Join => "they were linked when the later one joined",
@@ -129,7 +129,7 @@ fn of_side(
                     "they were already neighbours, and both requested a partner again"
                 }
             };
-            let how = look.registry.link_transport(serial, part).map_or("", of_transport);
+            let how = look.registry.link_transport(serial, part).map_or_default(of_transport);
             format!("{whose} has been linked with {partner} for {}: {by}.{how}", for_ms(*since))
         }
         // The answer may come from a repair id, or, before rules version 13, from a link of an
@@ -278,7 +278,7 @@ fn why_it_waits(
             format!(
                 "The clients between it and {} are unresponsive: unless they respond within {}, \
                  they are cut off and the two are linked.",
-                other.map(ToString::to_string).unwrap_or_default(),
+                other.map_or_default(ToString::to_string),
                 Age(at.ms_since(look.now))
             )
         }
@@ -298,7 +298,7 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
         None => "it".to_owned(),
     };
     let other = sockets().find(|socket| own.part(*socket).is_none());
-    let other = other.as_ref().map(Endpoint::to_string).unwrap_or_default();
+    let other = other.as_ref().map_or_default(Endpoint::to_string);
     match &note.what {
         // Passive, because someone other than the client may have sent the request.
         EventKind::Asked(id) => {

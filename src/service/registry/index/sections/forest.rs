@@ -250,7 +250,7 @@ impl<T> Forest<T> {
     }
 
     fn height(&self, tree: Option<Slot>) -> u8 {
-        tree.map_or(0, |root| self.node(root).height)
+        tree.map_or_default(|root| self.node(root).height)
     }
 
     fn sum(&self, slot: Slot) -> SectionCounts {
@@ -262,7 +262,8 @@ impl<T> Forest<T> {
     pub(super) fn checked_height(&self, slot: Slot) -> u8 {
         fn check<T>(forest: &Forest<T>, slot: Slot, parent: Option<Slot>) -> u8 {
             let node = forest.node(slot);
-            let height = |child: Option<Slot>| child.map_or(0, |it| check(forest, it, Some(slot)));
+            let height =
+                |child: Option<Slot>| child.map_or_default(|it| check(forest, it, Some(slot)));
             let [left, right] = node.children.map(height);
             assert!(left.abs_diff(right) <= 1, "subtrees of heights {left} and {right}");
             assert_eq!((node.height, node.parent), (1 + left.max(right), parent));

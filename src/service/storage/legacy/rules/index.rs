@@ -97,7 +97,7 @@ impl Index {
         new: Option<&Record>,
         policy: &Policy,
     ) {
-        let [old, new] = [old, new].map(|it| it.map_or(Vec::new(), |it| keys(serial, it, policy)));
+        let [old, new] = [old, new].map(|it| it.map_or_default(|it| keys(serial, it, policy)));
         old.iter().filter(|key| !new.contains(key)).for_each(|key| self.set(serial, key, false));
         new.iter().filter(|key| !old.contains(key)).for_each(|key| self.set(serial, key, true));
     }

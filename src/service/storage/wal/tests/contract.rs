@@ -2,7 +2,7 @@
 //! needs.
 
 use std::{
-    io,
+    assert_matches, io,
     sync::{Arc, Mutex},
 };
 
@@ -60,7 +60,7 @@ async fn what_was_written_is_there_after_a_restart() {
     );
     assert_eq!(summary.first, Some(model.entries[0].log_id.index));
     assert!(summary.segments > 2 && summary.torn_bytes == 0 && !summary.one_state_copy_stale);
-    assert!(matches!(LogStore::check(&dir, [0; 16]), Err(LogError::Damaged { .. })));
+    assert_matches!(LogStore::check(&dir, [0; 16]), Err(LogError::Damaged { .. }));
 }
 
 /// A power cut may leave a registry that is ahead of a log without entries.
@@ -108,9 +108,9 @@ async fn checking_and_opening_write_nothing() {
 #[tokio::test]
 async fn a_log_that_should_be_there_is_not_made_again() {
     let refused = open(SimDisk::new(1).share(), &sim_dir(), true).unwrap_err();
-    assert!(matches!(&refused, LogError::Damaged { path, .. } if *path == sim_dir()));
+    assert_matches!(&refused, LogError::Damaged { path, .. } if *path == sim_dir());
     let missing = OfflineLog::open(&SimDisk::new(1), &sim_dir(), CLUSTER);
-    assert!(matches!(missing, Err(LogError::Damaged { .. })));
+    assert_matches!(missing, Err(LogError::Damaged { .. }));
 }
 
 #[tokio::test]

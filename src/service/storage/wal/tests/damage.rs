@@ -2,6 +2,7 @@
 //! with every entry and the vote. It never opens with less.
 
 use std::{
+    assert_matches,
     collections::BTreeMap,
     fs::{self, File, OpenOptions},
 };
@@ -391,13 +392,13 @@ async fn the_watermark_and_later_frames_vouch_for_a_frame() {
     let whole = fs::read(&last).unwrap();
     for end in [ends[3] - 1, ends[3] - 60, ends[2], ends[1]] {
         cut(&last, end);
-        assert!(matches!(reopen(), Err(LogError::Damaged { .. })), "{end}");
+        assert_matches!(reopen(), Err(LogError::Damaged { .. }), "{end}");
         fs::write(&last, &whole).unwrap();
     }
     overwrite(&copy.path().join("state"), 8192, &[0; 20]);
     for start in &ends[..2] {
         flip(&last, start + 50, 1);
-        assert!(matches!(reopen(), Err(LogError::Damaged { offset, .. }) if offset == *start));
+        assert_matches!(reopen(), Err(LogError::Damaged { offset, .. }) if offset == *start);
         flip(&last, start + 50, 1);
     }
     flip(&last, ends[2] + 50, 1);
@@ -420,7 +421,7 @@ async fn parts_of_another_history_of_the_same_log_are_refused() {
     let [one, other] = [&ways[0], &ways[1]].map(|way| names(way).collect::<Vec<_>>());
     let refused = |what: &str| {
         let opened = LogStore::open_on(Arc::new(RealDisk), options(ways[0].path(), true).0, MEDIUM);
-        assert!(matches!(opened, Err(LogError::Damaged { .. })), "{what}");
+        assert_matches!(opened, Err(LogError::Damaged { .. }), "{what}");
     };
     let [.., middle, last] = &one[..] else { panic!() };
     let [.., other_middle, other_last] = &other[..] else { panic!() };

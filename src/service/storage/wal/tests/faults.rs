@@ -25,7 +25,7 @@ fn roomy() -> Sizes {
 async fn append_and_hang(disk: &SimDisk, store: &mut LogStore) -> Answer {
     disk.set_faults(Faults { syncs_wait: true, ..Faults::default() });
     let operations = disk.operations();
-    let index = store.last().map_or(0, |last| last.index + 1);
+    let index = store.last().map_or_default(|last| last.index + 1);
     let answer = append_later(store, vec![entry(1, index, 10)]).await.unwrap();
     let hangs = async {
         while disk.operations() == operations {

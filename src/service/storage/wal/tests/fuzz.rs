@@ -93,7 +93,8 @@ fn seal_state(bytes: &mut [u8]) {
 /// Returns a copy of `files` in which `input` replaces one file.
 fn replaced(files: &Files, input: &[u8], is_sealed: bool, chance: &mut TestRng) -> Files {
     let mut files = files.clone();
-    let first = input.get(44..52).map_or(0, |first| u64::from_le_bytes(first.try_into().unwrap()));
+    let first =
+        input.get(44..52).map_or_default(|first| u64::from_le_bytes(first.try_into().unwrap()));
     let own = format!("{first:020}.wal");
     let names: Vec<String> = files.keys().cloned().collect();
     let name = match input {

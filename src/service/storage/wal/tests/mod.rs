@@ -111,7 +111,7 @@ struct Model {
 
 impl Model {
     fn end(&self) -> u64 {
-        self.last().map_or(0, |last| last.index + 1)
+        self.last().map_or_default(|last| last.index + 1)
     }
 
     fn last(&self) -> Option<LogId> {

@@ -5,6 +5,8 @@ mod light;
 mod line;
 mod load;
 
+use std::assert_matches;
+
 use self::line::*;
 use super::*;
 use crate::{
@@ -106,7 +108,7 @@ fn the_right_key_without_its_secret_gets_no_link() {
     for keys in [[impostor(1), key(2)], [key(1), impostor(2)]] {
         let mut pair = TransportPair::new(keys, CUBIC, 1);
         pair.run(1000);
-        assert!(matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_))));
+        assert_matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_)));
         assert!(!pair.ends.iter().any(QuicTransport::is_established));
     }
 }
@@ -275,7 +277,7 @@ fn a_malformed_stream_fails_both_ends() {
     assert_eq!(pair.ends[SERVER].take_payload(), None);
     pair.run(50);
     assert_eq!(pair.ends[SERVER].end(), Some(&failed("the neighbour sent a malformed message")));
-    assert!(matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_))));
+    assert_matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_)));
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl StoredEntry {
 
     /// Returns the bytes with which the entry counts against the buffer limits.
     pub(crate) fn cost(&self) -> usize {
-        let payload = self.chunk.as_ref().map_or(0, |chunk| chunk.bytes.len());
+        let payload = self.chunk.as_ref().map_or_default(|chunk| chunk.bytes.len());
         ENTRY_OVERHEAD_BYTES + self.proof_bytes + payload
     }
 

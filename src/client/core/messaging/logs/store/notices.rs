@@ -59,7 +59,8 @@ impl EvictedNotices {
             stays
         });
         // The entry that had paid for the proof is gone.
-        entry.proof_bytes = entry.proof.as_ref().map_or(0, |it| size_of_val(&it.batch.digests[..]));
+        entry.proof_bytes =
+            entry.proof.as_ref().map_or_default(|it| size_of_val(&it.batch.digests[..]));
         self.bytes += entry.cost();
         self.notices.push_back((id, entry));
         while self.bytes > NOTICE_BYTES_MAX
