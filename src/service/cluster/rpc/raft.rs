@@ -136,31 +136,31 @@ impl RaftCodec for TransferLeaderRequest<TypeConfig> {
 
 /// Why a successor does not campaign.
 #[derive(Debug, Serialize, Deserialize)]
-pub enum TransferRefusal {
+pub enum TakeoverRefusal {
     VoteChanged { expected: Coded<Vote>, actual: Coded<Vote> },
     LogNotFlushed { expected: Coded<Option<LogId>>, actual: Coded<Option<LogId>> },
 }
 
 impl RaftCodec for TransferLeaderResponse<TypeConfig> {
-    type Fields = Result<(), TransferRefusal>;
+    type Fields = Result<(), TakeoverRefusal>;
 
     fn fields(&self) -> impl Serialize {
         self.clone().map_err(|error| match error {
             TransferLeaderError::VoteChanged { expected, actual } => {
-                TransferRefusal::VoteChanged { expected: Coded(expected), actual: Coded(actual) }
+                TakeoverRefusal::VoteChanged { expected: Coded(expected), actual: Coded(actual) }
             }
             TransferLeaderError::LogNotFlushed { expected, actual } => {
-                TransferRefusal::LogNotFlushed { expected: Coded(expected), actual: Coded(actual) }
+                TakeoverRefusal::LogNotFlushed { expected: Coded(expected), actual: Coded(actual) }
             }
         })
     }
 
     fn from_fields(fields: Self::Fields) -> Option<Self> {
         Some(fields.map_err(|refusal| match refusal {
-            TransferRefusal::VoteChanged { expected, actual } => {
+            TakeoverRefusal::VoteChanged { expected, actual } => {
                 TransferLeaderError::VoteChanged { expected: expected.0, actual: actual.0 }
             }
-            TransferRefusal::LogNotFlushed { expected, actual } => {
+            TakeoverRefusal::LogNotFlushed { expected, actual } => {
                 TransferLeaderError::LogNotFlushed { expected: expected.0, actual: actual.0 }
             }
         }))
