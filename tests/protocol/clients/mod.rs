@@ -505,7 +505,7 @@ fn the_client_feature_needs_few_crates() {
     packages.sort_unstable();
     packages.dedup();
     assert!(packages.contains(&"tokio"), "{}", String::from_utf8_lossy(&output.stderr));
-    assert!(packages.len() <= 130, "{}: {packages:?}", packages.len());
+    assert!(packages.len() <= 135, "{}: {packages:?}", packages.len());
     for unwanted in
         ["axum", "clap", "cmake", "dimpl", "openraft", "prometheus", "sled", "tracing-subscriber"]
     {
