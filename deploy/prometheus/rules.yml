@@ -372,7 +372,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: most joins fail with BAD_ADDRESS; is STUN reachable?"
+          summary: "{{ $labels.job }}: most joins fail with BAD_ADDRESS"
           runbook: deploy/RUNBOOK.md#addresses-are-refused
 
       - alert: EMNetChainRegistryNearBound

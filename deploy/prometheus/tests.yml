@@ -619,7 +619,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: emnetchain, severity: warning}
             exp_annotations:
-              summary: "emnetchain: most joins fail with BAD_ADDRESS; is STUN reachable?"
+              summary: "emnetchain: most joins fail with BAD_ADDRESS"
               runbook: deploy/RUNBOOK.md#addresses-are-refused
 
   - name: a table that fills alerts before its bound, once per cluster, and clears
