@@ -258,7 +258,7 @@ impl AdminEndpoint {
             let endpoint = match self.token {
                 Some(_) => self.clone(),
                 // The probe finds the instance's own token.
-                None => self.within(WATCH_TIMEOUT, self.probe()).await?,
+                None => self.within(WATCH_TIMEOUT, Box::pin(self.probe())).await?,
             };
             let mut request = self.request(Method::GET, path, Body::empty())?;
             request.headers_mut().insert("last-event-id", last_id.parse().map_err(Failure::usage)?);

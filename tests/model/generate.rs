@@ -354,7 +354,11 @@ impl Generator {
                 }
                 Effect::Tell { then, .. } => *then == AfterSend::Close,
                 Effect::Release { .. } => true,
-                _ => false,
+                Effect::Refuse { .. }
+                | Effect::Signal(_)
+                | Effect::EncryptionRequired(_)
+                | Effect::IdentityRequired(_)
+                | Effect::Room(..) => false,
             };
             if closed {
                 self.forget(effect.session());

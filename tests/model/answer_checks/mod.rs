@@ -182,7 +182,10 @@ impl Told {
                     self.close(*session);
                 }
                 Effect::Refuse { .. } => {}
-                _ => return Err(format!("{effect:?} is not deferred")),
+                Effect::Signal(_)
+                | Effect::EncryptionRequired(_)
+                | Effect::IdentityRequired(_)
+                | Effect::Room(..) => return Err(format!("{effect:?} is not deferred")),
             }
         }
         let news = !fresh.is_empty();
@@ -572,9 +575,9 @@ fn has_ended(seen: Seen<'_>, session: SessionId, why: Ended) -> bool {
 
 /// Returns the partners that a session gets in a step.
 fn told(applied: &Applied, session: SessionId) -> Vec<Endpoint> {
-    let messages = applied.effects.iter().filter_map(|effect| match effect {
-        Effect::Tell { session: to, message, .. } => (*to == session).then_some(message),
-        _ => None,
+    let messages = applied.effects.iter().filter_map(|effect| {
+        let Effect::Tell { session: to, message, .. } = effect else { return None };
+        (*to == session).then_some(message)
     });
     messages.filter_map(partner_of).collect()
 }

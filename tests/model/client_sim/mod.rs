@@ -262,7 +262,11 @@ impl<S: Service> World<S> {
                     *then
                 }
                 Effect::Release { .. } => AfterSend::Close,
-                _ => AfterSend::Stay,
+                Effect::Refuse { .. }
+                | Effect::Signal(_)
+                | Effect::EncryptionRequired(_)
+                | Effect::IdentityRequired(_)
+                | Effect::Room(..) => AfterSend::Stay,
             };
             if then == AfterSend::Close {
                 let sides = self.clients[who].sides.iter_mut();

@@ -494,10 +494,8 @@ fn golden_bytes_of_version_8() {
         ("order-ban", BackEndAction::Ban { target, reason: reason(), ban_ms: 60_000 }),
         ("order-unban", BackEndAction::Unban(BanTarget::Client(client))),
     ] {
-        page.holds(
-            name,
-            &Command::BackEnd(Box::new(BackEndCommand::new(chain.clone(), 77, action))),
-        );
+        let command = BackEndCommand::new(chain.clone(), 77, action);
+        page.holds(name, &Command::BackEnd(Box::new(command)));
     }
     let access = TokenAccess::Granted { user, size: None };
     let request = CheckedSignIn { grants, ..CheckedSignIn::new(sign_in(), None, access) };

@@ -60,7 +60,12 @@ impl FloodedRegistry {
                     self.told.insert((session, Part::Head), ip);
                 }
                 Effect::Refuse { .. } => self.refused += 1,
-                _ => {}
+                Effect::Tell { .. }
+                | Effect::Release { .. }
+                | Effect::Signal(_)
+                | Effect::EncryptionRequired(_)
+                | Effect::IdentityRequired(_)
+                | Effect::Room(..) => {}
             }
         }
     }
