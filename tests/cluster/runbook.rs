@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 /// The source files that contain reasons for not being ready.
 const SOURCES: [&str; 14] = [
-    "src/service/cluster/replication/transfers.rs",
+    "src/service/cluster/liveness/transfers.rs",
     "src/service/cluster/status/catch_up.rs",
     "src/service/cluster/consistency/divergence.rs",
     "src/service/cluster/consistency/checker.rs",

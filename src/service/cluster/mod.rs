@@ -2,8 +2,8 @@
 //!
 //! The folders are subjects. From the bottom up:
 //!
+//! - [`liveness`]: the leader's lease, which paths work, and whether replication moves.
 //! - [`rpc`]: framing, messages and the client of the RPC between instances.
-//! - [`liveness`]: the leader's lease, which paths between instances work, and the shared ticker.
 //! - [`identity`]: verifies each peer, and keeps an instance that may have lost data from voting.
 //! - [`replication`]: batches commands, routes them to the leader, and sends entries to followers.
 //! - [`membership`]: bootstraps the cluster, changes its members, and upgrades the rules version.
@@ -58,12 +58,13 @@ use self::{
         fenced::FenceState,
         handshaker::{Handshaker, Roster},
     },
-    liveness::{connectivity::Connectivity, lease::LeaderLease, ticker::Ticker},
+    liveness::{
+        connectivity::Connectivity, lease::LeaderLease, ticker::Ticker, transfers::Transfers,
+    },
     membership::{change::Leading, local_member::LocalMember, upgrade::Upgrades},
     replication::{
         network::MemberNetwork,
         proposer::Proposer,
-        transfers::Transfers,
         writer::{LocalWriter, Router},
     },
 };

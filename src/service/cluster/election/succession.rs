@@ -12,12 +12,10 @@ use std::{
 
 use crate::{
     base::ids::InstanceId,
-    cluster::{
-        liveness::{
-            connectivity::PeerReport,
-            lease::{CUT_OFF_AFTER, FRESH},
-        },
-        replication::stalls::QuorumProgress,
+    cluster::liveness::{
+        connectivity::PeerReport,
+        lease::{CUT_OFF_AFTER, FRESH},
+        stalls::QuorumProgress,
     },
 };
 
@@ -194,7 +192,7 @@ mod tests {
     use HandoverReason::{FewerInstances, NoQuorum, Stalled};
 
     use super::*;
-    use crate::{base::clock, cluster::replication::stalls::Lag};
+    use crate::{base::clock, cluster::liveness::stalls::Lag};
 
     const fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

@@ -1,8 +1,10 @@
 //! Fencing state that this instance learns from its peers: that its data directory has lost votes
 //! and must not be used again, or that it was removed from the cluster.
 
-use super::progress::Progress;
-use crate::base::ids::{HistoryId, InstanceId, StoreId};
+use crate::{
+    base::ids::{HistoryId, InstanceId, StoreId},
+    cluster::rpc::progress::Progress,
+};
 
 /// Why this instance cannot go on with its data directory.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,7 @@
 //! - presents a store that differs from the store recorded for its raft id: its disk was lost or
 //!   replaced, and its votes with it;
 //! - reports less progress than it is known to have acknowledged: its data directory is an older
-//!   copy (see [`progress`](crate::cluster::identity::progress));
+//!   copy (see [`progress`](crate::cluster::rpc::progress));
 //! - claims the raft id of a process that is still running: it is a copy of that instance (see
 //!   `process`).
 //!
@@ -47,7 +47,6 @@ use super::{
     gate::RaftGate,
     own_address::OwnAddress,
     peers::Peers,
-    progress::{Acknowledged, Progress},
 };
 use crate::{
     base::{
@@ -56,6 +55,7 @@ use crate::{
     },
     cluster::rpc::{
         hello::{self, Hello, Known, OLDEST_SERVED, PeerFacts, PeerRefusal},
+        progress::{Acknowledged, Progress},
         transport::{Lane, NodeName, Stream},
     },
     net::directory::ClientAddrs,

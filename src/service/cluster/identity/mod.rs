@@ -8,5 +8,4 @@ pub(super) mod listed;
 pub(super) mod own_address;
 pub(crate) mod peers;
 mod process;
-pub mod progress;
 pub(crate) mod verified;

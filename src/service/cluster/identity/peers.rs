@@ -12,7 +12,7 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{listed::ListedMembers, process::PeerProcess, progress::Progress};
+use super::{listed::ListedMembers, process::PeerProcess};
 use crate::{
     base::{
         clock,
@@ -21,7 +21,10 @@ use crate::{
     },
     cluster::{
         liveness::{connectivity::Connectivity, lease::LOST_AFTER},
-        rpc::hello::{PeerFacts, PeerRefusal},
+        rpc::{
+            hello::{PeerFacts, PeerRefusal},
+            progress::Progress,
+        },
     },
     registry::Rules,
 };

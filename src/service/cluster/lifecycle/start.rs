@@ -11,7 +11,7 @@ use crate::{
         Cluster,
         consistency::divergence::SharedDivergence,
         error::ClusterError,
-        identity::{gate::RaftGate, handshaker::Handshaker, progress, verified::VerifiedTransport},
+        identity::{gate::RaftGate, handshaker::Handshaker, verified::VerifiedTransport},
         liveness::{lease::LeaderLease, ticker::Ticker, timeouts::Timeouts},
         membership::upgrade::{RulesOptions, Upgrades},
         replication::{
@@ -21,7 +21,10 @@ use crate::{
             signals::{SignalReceiver, SignalRouter},
             writer::{LocalWriter, Router},
         },
-        rpc::transport::{NodeName, Transport},
+        rpc::{
+            progress,
+            transport::{NodeName, Transport},
+        },
         service::{Service, ServiceOptions},
     },
     net::directory::ClientAddrs,

@@ -347,7 +347,7 @@ impl Connectivity {
 
 /// Returns the longest time in the quorum whose times are shortest; `None` if the instances are no
 /// quorum.
-pub(crate) fn time_of_fastest_quorum(
+pub(super) fn time_of_fastest_quorum(
     mut times: Vec<(Duration, InstanceId)>,
     is_quorum: impl Fn(&BTreeSet<InstanceId>) -> bool,
 ) -> Option<Duration> {

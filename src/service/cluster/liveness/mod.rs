@@ -1,6 +1,8 @@
-//! Who hears whom, and when they last did. Nothing here does IO.
+//! Who hears whom, and whether replication still moves. Nothing here does IO.
 
 pub(super) mod connectivity;
 pub mod lease;
+pub(super) mod stalls;
 pub(crate) mod ticker;
 pub mod timeouts;
+pub(super) mod transfers;

@@ -8,7 +8,6 @@ use tokio::sync::watch;
 
 use super::{
     proposer::{EntryWriter, WriteError},
-    transfers::Transfers,
     writer::LocalWriter,
 };
 use crate::{
@@ -16,7 +15,7 @@ use crate::{
         ids::Timestamp,
         limits::{LOG_ENTRIES_KEPT, SNAPSHOT_AFTER_ENTRIES, SNAPSHOT_AFTER_LOG_BYTES},
     },
-    cluster::liveness::ticker::Ticker,
+    cluster::liveness::{ticker::Ticker, transfers::Transfers},
     registry::Command,
     storage::{
         RegistryView, StateMachine,

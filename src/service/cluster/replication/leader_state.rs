@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 
 use tokio::sync::{RwLock, RwLockWriteGuard};
 
-use super::stalls::ReplicationStalls;
+use crate::cluster::liveness::stalls::ReplicationStalls;
 
 #[derive(Debug, Default)]
 pub(in crate::cluster) struct LeaderState {

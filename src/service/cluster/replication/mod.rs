@@ -12,7 +12,5 @@ pub(super) mod pipeline;
 pub(crate) mod proposer;
 pub(crate) mod signals;
 mod snapshots;
-pub(super) mod stalls;
 pub(super) mod tracker;
-pub(super) mod transfers;
 pub(crate) mod writer;

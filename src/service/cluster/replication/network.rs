@@ -31,7 +31,6 @@ use super::{
     pipeline::{AppendResults, Pipeline},
     proposer::{WriteError, WrittenEntry},
     snapshots::SnapshotSender,
-    transfers::Transfers,
 };
 use crate::{
     base::{
@@ -40,14 +39,12 @@ use crate::{
         mutex,
     },
     cluster::{
-        identity::{
-            peers::Peers,
-            progress::{Acknowledged, Progress},
-        },
-        liveness::timeouts::Timeouts,
+        identity::peers::Peers,
+        liveness::{timeouts::Timeouts, transfers::Transfers},
         rpc::{
             CallError, Link, Question, Response, RpcRequest,
             link::rpc_error,
+            progress::{Acknowledged, Progress},
             receipt::RECEIPT_INTERVAL,
             transport::{Lane, Stream as RpcStream, Transport},
         },

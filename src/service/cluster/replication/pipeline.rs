@@ -17,13 +17,13 @@ use openraft::{
 };
 use tokio::task::yield_now;
 
-use super::transfers::Transfers;
 use crate::{
     base::limits::{PROPOSALS_IN_FLIGHT_MAX, TRANSFER_STEP_BYTES},
     cluster::{
-        identity::progress::Progress,
+        liveness::transfers::Transfers,
         rpc::{
             AppendEntriesResponse, CallError, Link, Response, RpcRequest, frame, link::rpc_error,
+            progress::Progress,
         },
     },
     storage::{
@@ -208,9 +208,9 @@ mod tests {
     use super::*;
     use crate::{
         cluster::{
-            identity::{peers::Peers, progress::Acknowledged},
+            identity::peers::Peers,
             replication::network::MemberNetwork,
-            rpc::{RpcFrameReader, frame, tests::Prepared},
+            rpc::{RpcFrameReader, frame, progress::Acknowledged, tests::Prepared},
         },
         storage::raft_types::{Entry, Member},
     };

@@ -6,12 +6,14 @@ use std::time::Duration;
 use openraft::raft::SnapshotResponse;
 use tokio::time::timeout;
 
-use super::transfers::{SnapshotProgress, Transfers};
 use crate::{
     base::{backoff::Backoff, ids::InstanceId, log},
-    cluster::rpc::{
-        CallError, snapshot,
-        transport::{Lane, Transport},
+    cluster::{
+        liveness::transfers::{SnapshotProgress, Transfers},
+        rpc::{
+            CallError, snapshot,
+            transport::{Lane, Transport},
+        },
     },
     storage::{
         SnapshotFile,

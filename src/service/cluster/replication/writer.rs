@@ -18,11 +18,13 @@ use super::{
     log_clock::LogClock,
     network::MemberNetwork,
     proposer::{EntryWriter, WriteError, WrittenEntry},
-    stalls::ReplicationStalls,
 };
 use crate::{
     base::ids::{InstanceId, Timestamp},
-    cluster::liveness::lease::{CUT_OFF_AFTER, LeaderLease},
+    cluster::liveness::{
+        lease::{CUT_OFF_AFTER, LeaderLease},
+        stalls::ReplicationStalls,
+    },
     registry::{BatchId, Command, Proposal, Registry, Rules},
     storage::{
         RegistryView, StateMachine,

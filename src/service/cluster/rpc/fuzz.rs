@@ -6,6 +6,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     Response, RpcFrameReader, RpcRequest, frame,
     hello::{Hello, Known, PeerFacts, VERSION, receive},
+    progress::Progress,
 };
 use crate::{
     base::{
@@ -14,7 +15,6 @@ use crate::{
         limits::RPC_FRAME_BYTES_MAX,
     },
     cluster::{
-        identity::progress::Progress,
         rpc::transport::{Lane, NodeName},
         service::check_author,
     },

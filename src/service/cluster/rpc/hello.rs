@@ -22,12 +22,10 @@ use std::io;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
+use super::progress::Progress;
 use crate::{
     base::ids::{HistoryId, InstanceId, StoreId},
-    cluster::{
-        identity::progress::Progress,
-        rpc::transport::{Lane, NodeName},
-    },
+    cluster::rpc::transport::{Lane, NodeName},
     net::directory::ClientAddrs,
     registry::Rules,
     storage::ClusterId,

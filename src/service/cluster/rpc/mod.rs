@@ -16,6 +16,7 @@ mod fuzz;
 pub(super) mod link;
 mod message;
 pub(super) mod probe;
+pub mod progress;
 mod raft;
 pub(super) mod receipt;
 

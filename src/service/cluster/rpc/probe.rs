@@ -16,9 +16,9 @@ use super::{
 };
 use crate::{
     base::{clock, ids::InstanceId},
-    cluster::{
-        liveness::connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
-        replication::stalls::ReplicationStalls,
+    cluster::liveness::{
+        connectivity::{Connectivity, LARGE_PROBE_BYTES, PeerReport, ProbeSize},
+        stalls::ReplicationStalls,
     },
 };
 

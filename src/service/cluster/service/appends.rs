@@ -20,10 +20,7 @@ use super::{
 };
 use crate::{
     base::ids::InstanceId,
-    cluster::{
-        identity::progress::Progress,
-        rpc::{Response, RpcRequest},
-    },
+    cluster::rpc::{Response, RpcRequest, progress::Progress},
     storage::raft_types::{TypeConfig, Vote},
 };
 

@@ -13,10 +13,13 @@ use super::{
 use crate::{
     base::ids::InstanceId,
     cluster::{
-        identity::{gate, progress::Progress},
+        identity::gate,
         liveness::lease::LEASE,
         membership::change::{Leading, transfer::end_lease},
-        rpc::{AppendEntriesResponse, BootstrapAnswer, Change, Response, RpcRequest, VoteRequest},
+        rpc::{
+            AppendEntriesResponse, BootstrapAnswer, Change, Response, RpcRequest, VoteRequest,
+            progress::Progress,
+        },
     },
     registry::{BatchId, Command},
     storage::raft_types::TypeConfig,

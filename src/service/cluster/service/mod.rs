@@ -23,10 +23,7 @@ use self::{
     snapshot::SnapshotReceiver,
 };
 use super::{
-    identity::{
-        handshaker::{HandshakeError, Handshaker, VerifiedPeer},
-        progress::Progress,
-    },
+    identity::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
     liveness::lease::LeaderLease,
     membership::upgrade::Upgrades,
     replication::{
@@ -36,6 +33,7 @@ use super::{
     rpc::{
         Response, RpcFrameError, RpcRequest,
         probe::ProbeConnection,
+        progress::Progress,
         transport::{Lane, NodeName, Stream},
     },
 };

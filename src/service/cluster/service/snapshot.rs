@@ -14,7 +14,7 @@ use super::{ServeError, ServiceOptions, check_author, install::install};
 use crate::{
     base::{clock, ids::InstanceId, limits::SNAPSHOT_BYTES_MAX, log, runtime::spawn},
     cluster::{
-        replication::transfers::{SnapshotProgress, Transfers, megabytes},
+        liveness::transfers::{SnapshotProgress, Transfers, megabytes},
         rpc::{
             Response, RpcFrame, RpcFrameError, RpcFrameReader, RpcRequest,
             frame::{self, ReadStep},

@@ -7,9 +7,10 @@ use crate::{
     base::{ids::InstanceId, log},
     cluster::{
         Cluster,
-        identity::{handshaker::Handshaker, progress::Progress},
+        identity::handshaker::Handshaker,
         liveness::{lease::LeaderLease, ticker::Ticker},
         replication::proposer::WriteError,
+        rpc::progress::Progress,
     },
     storage::{StateMachine, raft_types::TypeConfig},
     telemetry::metrics::Metrics,

@@ -10,10 +10,10 @@ use super::*;
 use crate::{
     base::limits::RPC_STRANGERS_MAX,
     cluster::{
-        identity::progress::Progress,
         rpc::{
             RpcFrameReader, RpcRequest, frame,
             hello::{self, Hello, Known, PeerFacts},
+            progress::Progress,
         },
         tcp::certs::forge,
     },

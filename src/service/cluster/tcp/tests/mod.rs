@@ -27,18 +27,17 @@ use crate::{
         ids::{Incarnation, InstanceId, PeerId, SessionId, StoreId, Timestamp},
     },
     cluster::{
-        identity::{
-            handshaker::Handshaker,
-            progress::{self, Progress},
-            verified::VerifiedTransport,
-        },
+        identity::{handshaker::Handshaker, verified::VerifiedTransport},
         liveness::lease::LeaderLease,
         membership::upgrade::{RAISE_AFTER, Upgrades},
         replication::{
             network::MemberNetwork,
             proposer::{EntryWriter, WriteError, WrittenEntry},
         },
-        rpc::transport::{Lane, Stream, Transport},
+        rpc::{
+            progress::{self, Progress},
+            transport::{Lane, Stream, Transport},
+        },
         service::{Service, ServiceOptions},
     },
     registry::{BatchId, Command, Proposal, Rules},
