@@ -318,7 +318,8 @@ A token is sent to a public address only with emnets://, or if the URL has `?ins
 pub(super) const STDIN: &str = "\
 Chat: broadcast each line of stdin. At EOF, wait for the lines to be delivered and leave
 the room. The command waits up to 15 s for the service, and exits with 69 if a line was
-not delivered. Without --json, it prints who joins and leaves instead of the links.";
+not delivered, or with 74 if stdin cannot be read. A line that is not UTF-8 is not sent.
+Without --json, it prints who joins and leaves instead of the links.";
 
 pub(super) const DETAILS: &str = "\
 Also print this node's key, the key of each sender and member, each change of the path

@@ -1,8 +1,11 @@
 //! Asks for the two required addresses when the program is started without arguments.
 
-use std::io::{self, BufRead as _, Read as _};
+use std::io::{BufRead as _, BufReader, Read as _};
 
-use emnetchain_common::platform::console::{complain, try_say};
+use emnetchain_common::platform::{
+    console::{complain, try_say},
+    stdio::StandardInput,
+};
 use emnetchain_service::config::{Sources, key};
 
 use super::failure::Failure;
@@ -28,6 +31,7 @@ pub(super) fn ask_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
     if prompts.iter().all(|(key, ..)| !sources.gives(key)) {
         complain("to try the service without any setup, press Ctrl-C and run `EMNetChain dev`");
     }
+    let mut input = BufReader::new(StandardInput);
     for (key, hint, prompt) in prompts {
         if sources.gives(key) {
             continue;
@@ -36,7 +40,7 @@ pub(super) fn ask_for_addresses(sources: &mut Sources) -> Result<(), Failure> {
         // Input can still be read if stdout is closed.
         drop(try_say(&format!("{prompt}\n")));
         let mut line = Vec::new();
-        let result = io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        let result = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
         if result.is_err() || line.is_empty() {
             let (flag, value) = (key.flag(), key.placeholder);
             return Err(Failure::usage(format!(

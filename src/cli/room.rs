@@ -2,7 +2,7 @@
 
 use std::{
     fs::File,
-    io::{self, Read, Write as _},
+    io::{self, Read},
     path::Path,
 };
 
@@ -13,7 +13,10 @@ use emnetchain_common::{
         limits::ROOM_STATE_BYTES_MAX,
         sanitise::{escaped, plain},
     },
-    platform::console::try_say,
+    platform::{
+        console::try_say,
+        stdio::{self, StandardInput},
+    },
 };
 use emnetchain_service::ops::api::{
     BanRequest, OneRoom, RoomMember, RoomPage, StateReport, StateWrite, UnbanRequest,
@@ -104,14 +107,13 @@ fn bans(client: &AdminClient, args: &RoomReadArgs) -> Result<String, Failure> {
 fn print_state(client: &AdminClient, args: &RoomReadArgs) -> Result<(), Failure> {
     let response = client.get(&format!("/api/v1/room/state?chain={}", args.chain.name))?;
     let state: StateReport = response.read()?;
-    let (bytes, mut out) =
-        (BASE64_STANDARD.decode(state.data).map_err(Failure::unavailable)?, io::stdout());
+    let bytes = BASE64_STANDARD.decode(state.data).map_err(Failure::unavailable)?;
     let text = if args.format.json {
         escaped(response.json())
-    } else if io::IsTerminal::is_terminal(&out) {
+    } else if io::IsTerminal::is_terminal(&io::stdout()) {
         format!("version {}: {}", state.version, plain(&String::from_utf8_lossy(&bytes)))
     } else {
-        let written = out.write_all(&bytes).and_then(|()| out.flush());
+        let written = stdio::write_all(&bytes);
         return written.map_err(|error| Failure::disk(format!("standard output: {error}")));
     };
     Ok(try_say(&(text + "\n"))?)
@@ -120,7 +122,7 @@ fn print_state(client: &AdminClient, args: &RoomReadArgs) -> Result<(), Failure>
 /// Reads one byte more than fits, for which the instance refuses it.
 fn read_state(file: &Path) -> io::Result<Vec<u8>> {
     let source: Box<dyn Read> =
-        if file == "-" { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
+        if file == "-" { Box::new(StandardInput) } else { Box::new(File::open(file)?) };
     let mut bytes = Vec::new();
     source.take(ROOM_STATE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
     Ok(bytes)

@@ -12,7 +12,7 @@ use std::{
 };
 
 use axum::{body::Bytes, http::Method};
-use emnetchain_common::base::clock;
+use emnetchain_common::{base::clock, platform::stdio::StandardInput};
 use emnetchain_service::{
     config::{DevConfig, DevPlan, Sources, key},
     ops::api::Status,
@@ -37,7 +37,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// an instance acknowledges only what is on disk.
 pub(in crate::cli) fn exit_when_stdin_closes() -> Result<(), Failure> {
     let watch = || {
-        drop(io::copy(&mut io::stdin(), &mut io::sink()));
+        drop(io::copy(&mut StandardInput, &mut io::sink()));
         process::exit(0);
     };
     let thread = thread::Builder::new().name("stdin".to_owned()).spawn(watch);

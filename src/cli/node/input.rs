@@ -2,64 +2,92 @@
 
 use std::{
     cell::Cell,
-    io::{self, BufRead, Read as _},
+    io::{self, BufRead, BufReader, Read as _},
 };
 
 use emnetchain_client::client::{DeliveryError, NodeSender, SendError};
-use emnetchain_common::{base::limits::RELIABLE_BYTES_MAX, platform::console::complain};
+use emnetchain_common::{
+    base::limits::RELIABLE_BYTES_MAX,
+    platform::{
+        console::{Exit, complain},
+        stdio::StandardInput,
+    },
+};
 use tokio::sync::mpsc;
 
+/// The lines of standard input, without their line ends. An error is the last item.
+pub(super) type InputLines = mpsc::Receiver<io::Result<Vec<u8>>>;
+
 /// Reads standard input line by line, on a thread of its own.
-pub(super) fn stdin_lines() -> mpsc::Receiver<String> {
+pub(super) fn stdin_lines() -> InputLines {
     let (sender, lines) = mpsc::channel(1);
     std::thread::spawn(move || {
-        let mut input = io::stdin().lock();
-        while let Some(line) = read_line(&mut input) {
-            let line = String::from_utf8_lossy(&line).trim_end_matches(['\r', '\n']).to_owned();
-            if sender.blocking_send(line).is_err() {
-                break;
-            }
+        let pass_on = |line| sender.blocking_send(Ok(line)).is_ok();
+        if let Err(error) = read_lines(BufReader::new(StandardInput), pass_on) {
+            // Without a receiver, the command has ended already.
+            drop(sender.blocking_send(Err(error)));
         }
     });
     lines
 }
 
-/// Reads a line; `None` at EOF. A line that is too long for a message is truncated to one byte over
-/// the limit, so that input without newlines cannot exhaust memory.
-fn read_line(input: &mut impl BufRead) -> Option<Vec<u8>> {
-    let (mut line, most) = (Vec::new(), RELIABLE_BYTES_MAX + 1);
-    input.take(most as u64).read_until(b'\n', &mut line).ok()?;
-    if line.len() == most && !line.ends_with(b"\n") {
-        input.skip_until(b'\n').ok()?;
+/// Passes each line to `take`, until the input ends or `take` returns false. A line that is too
+/// long for a message is truncated to one byte over the limit, so that input without newlines
+/// cannot exhaust memory.
+fn read_lines(mut input: impl BufRead, mut take: impl FnMut(Vec<u8>) -> bool) -> io::Result<()> {
+    loop {
+        let (mut line, most) = (Vec::new(), RELIABLE_BYTES_MAX + 1);
+        if input.by_ref().take(most as u64).read_until(b'\n', &mut line)? == 0 {
+            return Ok(());
+        }
+        if line.pop_if(|last| *last == b'\n').is_some() {
+            line.pop_if(|last| *last == b'\r');
+        }
+        let is_truncated = line.len() == most;
+        if !take(line) {
+            return Ok(());
+        }
+        if is_truncated {
+            input.skip_until(b'\n')?;
+        }
     }
-    (!line.is_empty()).then_some(line)
 }
 
-/// Broadcasts all lines and flushes. Without input it never returns.
+/// Broadcasts all lines and flushes. Without input it never returns. If a line is not sent, it
+/// prints why and sets `exit`.
 pub(super) async fn send_lines(
-    lines: Option<mpsc::Receiver<String>>,
+    lines: Option<InputLines>,
     sender: NodeSender,
     name: &str,
-    unsent: &Cell<u64>,
+    exit: &Cell<Exit>,
 ) -> Result<(), DeliveryError> {
     let Some(mut lines) = lines else { return std::future::pending().await };
     for number in 1_u64.. {
-        let Some(line) = lines.recv().await else { break };
-        match sender.broadcast(format!("{name}: {line}")).await {
-            Ok(()) => {}
-            Err(SendError::Full | SendError::Ended | SendError::Crashed) => break,
-            // The size in the error would be that of the truncated line.
-            Err(SendError::TooLarge { limit, .. }) => {
-                complain(&format!(
-                    "line {number} was not delivered: with the node's name it exceeds {limit} bytes"
-                ));
-                unsent.set(unsent.get() + 1);
+        let line = match lines.recv().await {
+            Some(Ok(line)) => line,
+            Some(Err(error)) => {
+                complain(&format!("line {number} of standard input cannot be read: {error}"));
+                exit.set(Exit::Disk);
+                break;
             }
-            Err(error) => {
-                complain(&format!("line {number} was not delivered: {error}"));
-                unsent.set(unsent.get() + 1);
+            None => break,
+        };
+        // A truncated line may end within a character. Its size is the cause to name.
+        let why = if line.len() <= RELIABLE_BYTES_MAX && str::from_utf8(&line).is_err() {
+            "it is not UTF-8 text; convert it, or send it with `EMNetChain send`".to_owned()
+        } else {
+            match sender.broadcast([name.as_bytes(), b": ", &line].concat()).await {
+                Ok(()) => continue,
+                Err(SendError::Full | SendError::Ended | SendError::Crashed) => break,
+                // The size in the error would be that of the truncated line.
+                Err(SendError::TooLarge { limit, .. }) => {
+                    format!("with the node's name it exceeds {limit} bytes")
+                }
+                Err(error) => error.to_string(),
             }
-        }
+        };
+        complain(&format!("line {number} was not delivered: {why}"));
+        exit.set(Exit::Unavailable);
     }
     sender.flush().await
 }
@@ -69,11 +97,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overlong_line_is_truncated_while_it_is_read() {
-        let endless = io::repeat(b'x').take(20 << 20);
-        let mut input = io::BufReader::new(endless.chain(&b"\nnext\n\nlast"[..]));
-        assert_eq!(read_line(&mut input).unwrap().len(), RELIABLE_BYTES_MAX + 1);
-        let rest: Vec<_> = std::iter::from_fn(|| read_line(&mut input)).collect();
-        assert_eq!(rest, [&b"next\n"[..], b"\n", b"last"]);
+    fn an_overlong_line_is_truncated_and_the_others_lose_only_their_line_end() {
+        let overlong = io::repeat(b'x').take(20 << 20);
+        let input = BufReader::new(overlong.chain(&b"\nnext\r\n\nkept\r\r\nlast"[..]));
+        let mut lines = Vec::new();
+        let take = |line| {
+            lines.push(line);
+            true
+        };
+        read_lines(input, take).unwrap();
+        assert_eq!(lines.remove(0).len(), RELIABLE_BYTES_MAX + 1);
+        assert_eq!(lines, [&b"next"[..], b"", b"kept\r", b"last"]);
+    }
+
+    #[test]
+    fn an_endless_line_is_passed_on_for_its_refusal_at_once() {
+        read_lines(BufReader::new(io::repeat(b'x')), |_| false).unwrap();
     }
 }

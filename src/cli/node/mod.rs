@@ -25,11 +25,10 @@ use emnetchain_common::{
         signals,
     },
 };
-use tokio::sync::mpsc;
 
 use self::{
     details::ShownDetails,
-    input::{send_lines, stdin_lines},
+    input::{InputLines, send_lines, stdin_lines},
     printer::{EarlyExit, Printer, ShownEvents, write},
     probe::{PROBE_INTERVAL, ProbeProgress, RoundTripMeter, RoundTripProbe},
 };
@@ -83,12 +82,12 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
 async fn event_loop(
     chain: &mut Node,
     printer: &Printer,
-    lines: Option<mpsc::Receiver<String>>,
+    lines: Option<InputLines>,
     mut meter: Option<RoundTripMeter>,
     on_stop: CloseMode,
 ) -> Result<Exit, EarlyExit> {
-    let (reads_input, unsent) = (lines.is_some(), Cell::new(0));
-    let mut input = pin!(send_lines(lines, chain.sender(), &printer.name, &unsent));
+    let (reads_input, exit) = (lines.is_some(), Cell::new(Exit::Clean));
+    let mut input = pin!(send_lines(lines, chain.sender(), &printer.name, &exit));
     let mut stop = pin!(signals::stopped());
     let mut ticker = tokio::time::interval(PROBE_INTERVAL);
     let (mut flushed, mut is_stopped) = (None, false);
@@ -131,8 +130,7 @@ async fn event_loop(
         let deadline = if is_stopped { STOP_LINGER } else { LINK_DELIVERY_TIMEOUT };
         complain(&describe_loss(error, deadline, &chain.status()));
     }
-    let has_failed = reads_input && (flushed.is_err() || unsent.get() > 0);
-    Ok(if has_failed { Exit::Unavailable } else { Exit::Clean })
+    Ok(if reads_input && flushed.is_err() { Exit::Unavailable } else { exit.get() })
 }
 
 fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> String {

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use emnetchain_common::platform::files::open_regular;
+use emnetchain_common::platform::{files::open_regular, stdio::StandardInput};
 use indicatif::ProgressBar;
 use ring::digest::{Context, SHA256};
 
@@ -58,7 +58,7 @@ pub(super) fn gather(
         let read = match kind {
             SourceKind::Folder => None,
             SourceKind::File => Some(reader.read_file(&path, is_named)?),
-            SourceKind::Stdin => Some(reader.spool(&path, io::stdin().lock())?),
+            SourceKind::Stdin => Some(reader.spool(&path, StandardInput)?),
         };
         let (content, origin) = read.unzip();
         reader.found.entries.push(ListEntry { depth, name: name.into_encoded_bytes(), content });

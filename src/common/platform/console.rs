@@ -6,7 +6,7 @@ use std::{
     process::ExitCode,
 };
 
-use crate::platform::{journal, stdout};
+use crate::platform::{journal, stdio};
 
 /// The exit code of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +48,7 @@ pub fn complain(line: &str) {
         text = journal::with_priority(tracing::Level::ERROR, &text);
     }
     // If this write fails, the exit code still reports the error.
-    drop(io::stderr().write_all(&text));
+    drop(stdio::Blocking(io::stderr()).write_all(&text));
 }
 
 /// Writing to standard output failed; the error has been reported on standard error.
@@ -69,7 +69,7 @@ pub fn try_say(text: &str) -> Result<(), OutputError> {
 /// # Errors
 /// As [`try_say`].
 pub fn say_on(text: &str) -> Result<bool, OutputError> {
-    match stdout::write_all(text) {
+    match stdio::write_all(text.as_bytes()) {
         Ok(()) => Ok(true),
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(false),
         Err(error) => {

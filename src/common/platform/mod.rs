@@ -16,7 +16,7 @@
 //! | [`process`]: the limit of open files | raised | raised | there is none |
 //! | [`process`]: metrics named `process_*` | `/proc` | none | none |
 //! | [`signals`]: reload without a restart | SIGHUP | SIGHUP | none |
-//! | `stdout`: a closed standard output is an error | yes | yes | not noticed |
+//! | [`stdio`]: a closed standard input or output is an error | yes | yes | not noticed |
 //! | [`sync`]: the drive's cache is flushed | yes | if the file system can | yes |
 
 #[cfg(feature = "server")]
@@ -44,7 +44,7 @@ pub mod signals;
 #[cfg(feature = "server")]
 pub mod sockets;
 #[cfg(feature = "server")]
-pub(crate) mod stdout;
+pub mod stdio;
 pub mod suspend;
 pub mod sync;
 pub mod text;

@@ -248,7 +248,7 @@ fn read_config(path: &Path) -> io::Result<String> {
     if let Some(text) = STDIN.get() {
         return Ok(text.clone());
     }
-    let text = read_text_from(io::stdin().lock(), FILE_MIB_MAX)?;
+    let text = read_text_from(crate::platform::stdio::StandardInput, FILE_MIB_MAX)?;
     Ok(STDIN.get_or_init(|| text).clone())
 }
 

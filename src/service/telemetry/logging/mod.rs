@@ -20,7 +20,10 @@ use tracing_subscriber::{
 };
 
 use self::{priority::LogOutput, queue::LineQueue};
-use crate::base::{ids::InstanceId, log};
+use crate::{
+    base::{ids::InstanceId, log},
+    platform::stdio::Blocking,
+};
 
 /// Longest time for the last lines at the end of the process.
 const LAST_LINES_MAX: Duration = Duration::from_millis(500);
@@ -154,8 +157,8 @@ pub fn start(
     traces: Option<(&OtlpEndpoint, InstanceId)>,
 ) -> Result<LogHandle, LoggingError> {
     let (filter, handle) = reload::Layer::new(level.filter());
-    let queue = LineQueue::start(io::stderr(), &DROPPED, |_| {})?;
-    let output = LineQueue::start(io::stdout(), &UNSAID, warn_output_failed)?;
+    let queue = LineQueue::start(Blocking(io::stderr()), &DROPPED, |_| {})?;
+    let output = LineQueue::start(Blocking(io::stdout()), &UNSAID, warn_output_failed)?;
     log_panics();
     let lines = fmt::layer().with_writer(LogOutput::new(queue.clone()));
     let lines = match format {
