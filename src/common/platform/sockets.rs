@@ -70,15 +70,6 @@ pub fn send_held(socket: &Socket, bytes: &[u8]) -> io::Result<usize> {
     return socket.send(bytes);
 }
 
-/// Sets how long sent bytes may stay unacknowledged (`TCP_USER_TIMEOUT`). Other systems than Linux
-/// keep their own timeout: ten seconds on Windows, some minutes on macOS.
-///
-/// # Errors
-/// If the option cannot be set.
-pub fn give_up_after(socket: &Socket, timeout: Duration) -> io::Result<()> {
-    system::give_up_after(socket, timeout)
-}
-
 /// Enlarges the buffers of an established connection, as far as the system allows.
 pub fn enlarge_buffers(socket: &Socket, bytes: usize) {
     // A connection works with the buffers that it has.
@@ -125,14 +116,20 @@ pub fn is_backlogged(socket: &Socket) -> bool {
 
 /// Enables TCP keepalive: three probes at `interval`, after `idle`. Windows before 10 sends ten.
 ///
+/// Sent bytes may stay unacknowledged for equally long, `idle` plus three intervals. Linux applies
+/// that timeout (`TCP_USER_TIMEOUT`) in place of the count of probes, so a shorter one would end
+/// the connection at the first lost probe. Other systems keep their own timeout for sent bytes: ten
+/// seconds on Windows, some minutes on macOS.
+///
 /// # Errors
 /// If the option cannot be set.
 pub fn keep_alive(socket: &Socket, idle: Duration, interval: Duration) -> io::Result<()> {
     let keepalive = TcpKeepalive::new().with_time(idle).with_interval(interval);
     match socket.set_tcp_keepalive(&keepalive.clone().with_retries(KEEPALIVE_PROBES)) {
-        Err(_) if cfg!(windows) => socket.set_tcp_keepalive(&keepalive),
-        set => set,
+        Err(_) if cfg!(windows) => socket.set_tcp_keepalive(&keepalive)?,
+        set => set?,
     }
+    system::give_up_after(socket, idle + interval * KEEPALIVE_PROBES)
 }
 
 /// Lets a listener bind while connections of an earlier process end. Windows permits that always;
@@ -439,8 +436,8 @@ mod apple {
     }
 }
 
-/// Returns the times that [`keep_alive`] and [`give_up_after`] gave a socket; `None` where the
-/// system does not tell.
+/// Returns the times that [`keep_alive`] gave a socket: the idle time, the interval and the timeout
+/// for sent bytes. `None` where the system does not tell.
 #[cfg(any(test, feature = "test-util"))]
 pub fn times_of(socket: &Socket) -> io::Result<Option<[Duration; 3]>> {
     #[cfg(target_os = "linux")]
@@ -470,6 +467,32 @@ mod tests {
         near.set_nonblocking(true).unwrap();
         while near.write(&[0; 65536]).is_ok() {}
         assert!(unacknowledged(&SockRef::from(&near)).unwrap() > Some(0));
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_connection_survives_two_lost_keepalives_but_not_three() {
+        use std::{net, thread::sleep};
+
+        use socket2::{SockFilter, SockRef};
+
+        let listener = net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let second = Duration::from_secs(1);
+        let [(healed, its_peer), (mut cut_off, _its_peer)] = [(); 2].map(|()| {
+            let near = net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+            let far = listener.accept().unwrap().0;
+            let drop_all = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+            SockRef::from(&far).attach_filter(&[drop_all]).unwrap();
+            keep_alive(&SockRef::from(&near), second, second).unwrap();
+            (near, far)
+        });
+        // The first probe leaves after 1 s, the second after 2 s, and the third after 3 s.
+        sleep(second * 9 / 4);
+        SockRef::from(&its_peer).detach_filter().unwrap();
+        cut_off.set_read_timeout(Some(30 * second)).unwrap();
+        let error = io::Read::read(&mut cut_off, &mut [0]).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(healed.take_error().unwrap().is_none());
     }
 
     #[cfg(unix)]

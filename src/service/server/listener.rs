@@ -15,7 +15,7 @@ use super::{
 use crate::{
     base::{backoff::Backoff, clock, log},
     net::listen,
-    platform::sockets::{AcceptFailure, accept_failure, give_up_after, keep_alive},
+    platform::sockets::{AcceptFailure, accept_failure, keep_alive},
 };
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -41,8 +41,7 @@ pub(super) fn bind(address: SocketAddr, options: &ServerOptions) -> io::Result<T
         socket.set_tcp_nodelay(true)?;
         socket.set_send_buffer_size(SOCKET_BUFFER_BYTES)?;
         socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES)?;
-        keep_alive(socket, options.keepalive_idle, options.keepalive_interval)?;
-        give_up_after(socket, options.user_timeout)
+        keep_alive(socket, options.keepalive_idle, options.keepalive_interval)
     })
 }
 
@@ -213,7 +212,7 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
         let socket = SockRef::from(&stream);
         assert!(socket.tcp_nodelay().unwrap() && socket.keepalive().unwrap());
-        let times = [options.keepalive_idle, options.keepalive_interval, options.user_timeout];
+        let times = [30, 10, 60].map(Duration::from_secs);
         assert!(times_of(&socket).unwrap().is_none_or(|found| found == times));
         assert_eq!(socket.tcp_keepalive_retries().unwrap(), 3);
         assert_eq!(socket.send_buffer_size().unwrap(), 2 * SOCKET_BUFFER_BYTES);

@@ -73,10 +73,9 @@ pub struct ServerOptions {
     pub stop_deadline: Duration,
     /// The idle time after which TCP keepalive probes begin.
     pub keepalive_idle: Duration,
-    /// The interval between keepalive probes. Three unanswered probes end the connection.
+    /// The interval between keepalive probes. Three unanswered probes end the connection, and so
+    /// do sent bytes that stay unacknowledged for the idle time plus three intervals.
     pub keepalive_interval: Duration,
-    /// Longest time that sent bytes may stay unacknowledged before the connection counts as dead.
-    pub user_timeout: Duration,
     /// The interval between a protocol 2 client's PINGs.
     pub ping: Duration,
     /// The addresses of all instances to advertise to protocol 2 clients, as `host:port`.
@@ -131,7 +130,6 @@ impl Default for ServerOptions {
             stop_deadline: Duration::from_secs(3),
             keepalive_idle: Duration::from_secs(30),
             keepalive_interval: Duration::from_secs(10),
-            user_timeout: Duration::from_secs(60),
             ping: Duration::from_secs(20),
             client_servers: Vec::new(),
             client_reflectors: Vec::new(),

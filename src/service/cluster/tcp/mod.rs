@@ -24,7 +24,7 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 use socket2::SockRef;
 use tokio::net::TcpStream;
 
-use crate::platform::sockets::{give_up_after, keep_alive};
+use crate::platform::sockets::keep_alive;
 
 pub use super::rpc::transport::NodeName;
 pub use dial::TcpTransport;
@@ -35,11 +35,10 @@ pub use tls::{Tls, TlsFiles, check_files, check_readable};
 /// The timeout of the TLS handshake, on either side.
 const TLS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// On an idle connection, a dead peer is detected within `KEEPALIVE_IDLE` plus three intervals.
-/// With data in flight, it is detected within `UNACKNOWLEDGED_MAX`.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
+/// A dead peer is detected within `KEEPALIVE_IDLE` plus three intervals, whether the connection is
+/// idle or has data in flight. The idle time is short for the sake of the data.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(1);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(3);
 
 /// The protection of connections between instances.
 #[derive(Clone, Debug)]
@@ -92,7 +91,5 @@ impl Security {
 /// Disables Nagle's algorithm, and sets the timeouts that detect a dead peer.
 fn set_options(stream: &TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
-    let socket = SockRef::from(stream);
-    keep_alive(&socket, KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)?;
-    give_up_after(&socket, UNACKNOWLEDGED_MAX)
+    keep_alive(&SockRef::from(stream), KEEPALIVE_IDLE, KEEPALIVE_INTERVAL)
 }

@@ -322,3 +322,13 @@ fn config() -> Arc<Config> {
     };
     Arc::new(config.validate().unwrap())
 }
+
+#[tokio::test]
+async fn the_timeout_for_sent_bytes_leaves_time_for_three_keepalives() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    super::set_options(&stream).unwrap();
+    let times = crate::platform::sockets::times_of(&socket2::SockRef::from(&stream)).unwrap();
+    let is_enough = |[idle, interval, timeout]: [Duration; 3]| timeout >= idle + 3 * interval;
+    assert!(times.is_none_or(is_enough), "{times:?}");
+}
