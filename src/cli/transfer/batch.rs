@@ -122,7 +122,7 @@ impl FileBatch {
         };
         let download = draft.map(|draft| Download::new(path, content, draft)).transpose()?;
         let needed = download.as_ref().map_or(content.size, Download::lacking_bytes);
-        if !inbox.drafts.make_room(reserved.saturating_add(self.lacking_bytes() + needed))? {
+        if !inbox.drafts.make_room(reserved.saturating_add(self.lacking_bytes() + needed)) {
             download.map(Download::suspend);
             return Err(DownloadError::NoSpace);
         }

@@ -177,11 +177,13 @@ impl DraftStore {
     }
 
     /// Returns whether this many bytes are free. Deletes idle drafts, oldest first, if that helps.
-    pub(super) fn make_room(&self, bytes: u64) -> io::Result<bool> {
-        let mut lacking = bytes.saturating_sub(disk::size(&self.dir)?.free);
+    pub(super) fn make_room(&self, bytes: u64) -> bool {
+        // If the free space is unknown, a full disk still fails the write.
+        let Ok(disk) = disk::size(&self.dir) else { return true };
+        let mut lacking = bytes.saturating_sub(disk.free);
         let mut idle = if lacking > 0 { self.idle() } else { Vec::new() };
         if lacking > idle.iter().map(|it| it.bytes).sum() {
-            return Ok(false);
+            return false;
         }
         while lacking > 0
             && let Some(draft) = idle.pop()
@@ -190,7 +192,7 @@ impl DraftStore {
                 lacking = lacking.saturating_sub(draft.bytes);
             }
         }
-        Ok(lacking == 0)
+        lacking == 0
     }
 
     /// Returns the idle drafts, newest first.
@@ -241,7 +243,7 @@ mod tests {
 
         (0..16).for_each(|number| assert!(aged(&store, number, 0).keep()));
         // A file that cannot fit costs no draft.
-        assert!(!store.make_room(u64::MAX).unwrap() && exists(102));
+        assert!(!store.make_room(u64::MAX) && exists(102));
         store.expire();
         assert!((0..16).all(exists) && exists(100) && !exists(102));
     }

@@ -14,10 +14,14 @@ pub struct DiskSize {
 /// Returns the size of the file system that holds `path`. Blocks if the disk hangs.
 ///
 /// # Errors
-/// If the query fails.
+/// If the size is unknown: the query fails, or the file system reports no size, as ramfs and many
+/// FUSE file systems do.
 pub fn size(path: &Path) -> io::Result<DiskSize> {
     let told = fs4::statvfs(path)?;
-    Ok(DiskSize { free: told.available_space(), all: told.total_space() })
+    match told.total_space() {
+        0 => Err(io::Error::new(io::ErrorKind::Unsupported, "the file system reports no size")),
+        all => Ok(DiskSize { free: told.available_space(), all }),
+    }
 }
 
 /// Returns the bytes that a file takes on its disk, which its holes do not.
@@ -38,5 +42,11 @@ mod tests {
         let DiskSize { free, all } = size(dir.path()).unwrap();
         assert!(free <= all && all > 0, "{free} of {all}");
         assert!(size(&dir.path().join("none")).is_err());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn a_file_system_without_a_size_is_not_full() {
+        assert_eq!(size(Path::new("/proc")).unwrap_err().kind(), io::ErrorKind::Unsupported);
     }
 }
