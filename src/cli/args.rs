@@ -81,7 +81,7 @@ pub(super) enum CliCommand {
     /// Create the data directory of a new cluster from a backup
     #[command(args = flags::restore())]
     Restore {
-        /// A backup, or a .snap file from a data directory
+        /// A backup, or a .snap file from a data directory. It may be a pipe, such as /dev/stdin
         #[arg(value_parser = parse::path(), value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },

@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::Arc,
     time::UNIX_EPOCH,
@@ -59,6 +59,10 @@ impl Disk for RealDisk {
         let file = OpenOptions::new().read(true).write(access == Access::Write).open(path);
         let file = file.map_err(failed("open", path))?;
         Ok(Arc::new(RealFile { path: path.to_owned(), file }))
+    }
+
+    fn open_stream(&self, path: &Path) -> Result<Box<dyn Read>, DiskFault> {
+        Ok(Box::new(File::open(path).map_err(failed("open", path))?))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskFault> {

@@ -2,7 +2,8 @@
 //! that name the file.
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, BufReader, Read, Write},
+    ops::Deref,
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -28,13 +29,13 @@ pub(in crate::storage) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Ve
     Ok(Some(bytes))
 }
 
-/// Opens a file that the user named. `missing` is the error message if the file does not exist.
+/// Opens a file or a pipe that the user named. `missing` is the error message if it does not exist.
 pub(in crate::storage) fn open_named(
     disk: &dyn Disk,
     path: &Path,
     missing: &'static str,
-) -> Result<Arc<dyn DiskFile>, StorageError> {
-    disk.open(path, Access::Read).map_err(|fault| {
+) -> Result<BufReader<Box<dyn Read>>, StorageError> {
+    disk.open_stream(path).map(BufReader::new).map_err(|fault| {
         match fault.source.kind() == io::ErrorKind::NotFound {
             true => StorageError::Unfit { path: path.to_path_buf(), what: missing },
             false => fault.into(),
@@ -139,8 +140,8 @@ impl WritePace {
 /// Reads or writes a file sequentially from its start. Errors omit the path, because the caller
 /// adds it with more context.
 #[derive(Debug)]
-pub(in crate::storage) struct Cursor<'a> {
-    file: &'a dyn DiskFile,
+pub(in crate::storage) struct Cursor<F> {
+    file: F,
     at: u64,
     size: u64,
     /// The offset at which the next sync is due.
@@ -148,11 +149,11 @@ pub(in crate::storage) struct Cursor<'a> {
     pace: WritePace,
 }
 
-impl<'a> Cursor<'a> {
+impl<F: Deref<Target: DiskFile>> Cursor<F> {
     /// Creates a cursor at the beginning.
-    pub(in crate::storage) fn new(file: &'a dyn DiskFile) -> Result<Self, DiskFault> {
-        let pace = WritePace::FULL;
-        Ok(Self { file, at: 0, size: file.size()?, sync_at: pace.bytes, pace })
+    pub(in crate::storage) fn new(file: F) -> Result<Self, DiskFault> {
+        let (pace, size) = (WritePace::FULL, file.size()?);
+        Ok(Self { file, at: 0, size, sync_at: pace.bytes, pace })
     }
 
     /// Sets how often writes sync and pause.
@@ -161,7 +162,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-impl Read for Cursor<'_> {
+impl<F: Deref<Target: DiskFile>> Read for Cursor<F> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let left = usize::try_from(self.size - self.at).unwrap_or(usize::MAX);
         let length = buffer.len().min(left);
@@ -171,7 +172,7 @@ impl Read for Cursor<'_> {
     }
 }
 
-impl Write for Cursor<'_> {
+impl<F: Deref<Target: DiskFile>> Write for Cursor<F> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.file.write_at(bytes, self.at).map_err(|fault| fault.source)?;
         self.at += bytes.len() as u64;

@@ -9,7 +9,7 @@ pub(super) mod stall;
 pub(super) mod watched;
 pub(super) mod worker;
 
-use std::{any::Any, fmt, path::Path, sync::Arc};
+use std::{any::Any, fmt, io::Read, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 
@@ -54,6 +54,15 @@ pub trait Disk: Send + Sync + fmt::Debug {
     /// # Errors
     /// If the file is missing ([`std::io::ErrorKind::NotFound`]), or the system call fails.
     fn open(&self, path: &Path, access: Access) -> Result<Arc<dyn DiskFile>, DiskFault>;
+
+    /// Opens a file to read it once, from its start. A real disk also opens a pipe, which has
+    /// neither a size nor offsets.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    fn open_stream(&self, path: &Path) -> Result<Box<dyn Read>, DiskFault> {
+        Ok(Box::new(files::Cursor::new(self.open(path, Access::Read)?)?))
+    }
 
     /// Renames a file within its directory, replacing any file of that name.
     ///

@@ -84,7 +84,8 @@ pub(super) fn finish(disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
 
 fn read_staged(disk: &dyn Disk, dir: &Path, way_out: &'static str) -> Result<Header, StorageError> {
     let file = disk.open(&staged(dir), Access::Read)?;
-    Ok(snapshot::verify(&*file, drop).map_err(|bad| bad.refusal(file.path(), way_out))?.header)
+    let found = snapshot::verify(snapshot::in_sequence(&*file)?, drop);
+    Ok(found.map_err(|bad| bad.refusal(file.path(), way_out))?.header)
 }
 
 /// Fails with "the migration was interrupted" if the migration's new snapshot still has its

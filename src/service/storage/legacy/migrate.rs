@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{directory::OldDirectory, install, snapshot::load_backup};
+use super::{directory::OldDirectory, install, snapshot::is_old_backup};
 use crate::{
     base::{
         ids::{ClusterId, HistoryId, InstanceId, StoreId},
@@ -18,6 +18,7 @@ use crate::{
         data_dir::{self, Identity},
         disk::{Disk, files},
         end_sessions::end_sessions,
+        error::Unusable,
         raft_types::{LeaderId, LogId, Member, Membership, SnapshotMeta},
         snapshot::{self, Header},
     },
@@ -127,12 +128,14 @@ fn read_export(disk: &dyn Disk, path: &Path) -> Result<(Header, Dataset), Storag
     let what = "this is no file of `EMNetChain migrate export`; a backup is for `restore`";
     let unfit = || StorageError::Unfit { path: path.to_owned(), what };
     let file = files::open_named(disk, path, "there is no such file; name an export")?;
-    if let Ok(Some(_)) = load_backup(&*file) {
+    let damaged = |bad: Unusable| bad.refusal(path, "copy the export again");
+    let (is_old, input) = is_old_backup(file).map_err(damaged)?;
+    if is_old {
         return Err(unfit());
     }
     let mut records = Table::default();
-    let found = snapshot::verify(&*file, |some| records.append(some.into_iter().collect()));
-    let header = found.map_err(|bad| bad.refusal(path, "copy the export again"))?.header;
+    let found = snapshot::verify(input, |some| records.append(some.into_iter().collect()));
+    let header = found.map_err(damaged)?.header;
     let Header { at, meta, .. } = &header;
     if meta.history.is_none() || *at.last_membership.log_id() != at.last_log_id {
         return Err(unfit());

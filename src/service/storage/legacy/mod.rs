@@ -20,4 +20,4 @@ pub(super) use directory::OldDirectory;
 pub(super) use install::refuse_unfinished;
 pub use migrate::import;
 pub(super) use migrate::{export, migrate_at_start};
-pub(super) use snapshot::load_backup;
+pub(super) use snapshot::{is_old_backup, load_backup};

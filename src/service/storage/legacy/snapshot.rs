@@ -11,7 +11,6 @@ use crate::{
     base::ids::ClusterId,
     registry::Serial,
     storage::{
-        disk::DiskFile,
         error::Unusable,
         raft_types::SnapshotMeta,
         snapshot::{self, LoadedSnapshot, SnapshotFrames},
@@ -42,17 +41,17 @@ pub(super) fn read(
     Ok((Dataset { meta, records }, at, end.check))
 }
 
-/// Reads and converts a backup; `None` if it is not from version 0.2.0.
-pub(in crate::storage) fn load_backup(
-    file: &dyn DiskFile,
-) -> Result<Option<LoadedSnapshot>, Unusable> {
-    if !snapshot::has_format(file, FORMAT) {
-        return Ok(None);
-    }
-    let (image, at, check) = read(snapshot::in_sequence(file)?, None)?;
+/// Returns whether a backup is from version 0.2.0, and a reader of the whole backup.
+pub(in crate::storage) fn is_old_backup(input: impl Read) -> Result<(bool, impl Read), Unusable> {
+    snapshot::has_format(input, FORMAT)
+}
+
+/// Reads and converts a backup of version 0.2.0.
+pub(in crate::storage) fn load_backup(input: impl Read) -> Result<LoadedSnapshot, Unusable> {
+    let (image, at, check) = read(input, None)?;
     let registry =
         convert::registry(image).map_err(|error| Unusable::Damaged(error.to_string()))?;
     // Drop the old membership, because a restore sets a new membership.
     let at = SnapshotMeta { last_log_id: at.last_log_id, ..SnapshotMeta::default() };
-    Ok(Some(LoadedSnapshot { registry, at, check }))
+    Ok(LoadedSnapshot { registry, at, check })
 }

@@ -63,11 +63,13 @@ impl Backup {
     /// file may be larger than memory.
     fn survey(file: &dyn DiskFile) -> Result<Self, Unusable> {
         // An instance of version 0.2.0 may have sent the backup.
-        if let Some(old) = legacy::load_backup(file)? {
+        let (is_old, input) = legacy::is_old_backup(snapshot::in_sequence(file)?)?;
+        if is_old {
+            let old = legacy::load_backup(input)?;
             return Ok(Self::new(&old.registry, &old.at, old.check));
         }
         let mut count = RecordCount::default();
-        let Contents { header, check, .. } = snapshot::verify(file, |records| {
+        let Contents { header, check, .. } = snapshot::verify(input, |records| {
             records.iter().for_each(|(_, record)| count.add(record));
         })?;
         Ok(Self::of(count, &header.at, check))

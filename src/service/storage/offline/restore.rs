@@ -94,9 +94,11 @@ pub fn restore(
 
 fn read(disk: &dyn Disk, path: &Path) -> Result<LoadedSnapshot, StorageError> {
     let file = files::open_named(disk, path, "there is no such file; name a backup")?;
-    let old = legacy::load_backup(&*file).transpose();
+    let loaded = legacy::is_old_backup(file).and_then(|(is_old, input)| {
+        if is_old { legacy::load_backup(input) } else { snapshot::load(input, None) }
+    });
     let way_out = "nothing is restored from it; name another backup";
-    old.unwrap_or_else(|| snapshot::load(&*file, None)).map_err(|bad| bad.refusal(path, way_out))
+    loaded.map_err(|bad| bad.refusal(path, way_out))
 }
 
 /// Returns the id of the entry that represents the restore, and the vote for its new term.

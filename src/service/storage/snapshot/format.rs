@@ -20,7 +20,7 @@ use crate::{
         ids::ClusterId,
     },
     registry::{Record, Rules, Serial, Table},
-    storage::{disk::DiskFile, error::Unusable},
+    storage::error::Unusable,
 };
 
 const MAGIC: &[u8; 8] = b"EMNETSNP";
@@ -114,11 +114,16 @@ pub(in crate::storage) fn read(
     Ok(Contents { header, records, check })
 }
 
-/// Returns whether a file begins like a snapshot of this format.
-pub(in crate::storage) fn has_format(file: &dyn DiskFile, format: u32) -> bool {
+/// Returns whether the input begins like a snapshot of this format, and a reader of the whole
+/// input. A pipe cannot be read twice.
+pub(in crate::storage) fn has_format(
+    mut input: impl Read,
+    format: u32,
+) -> Result<(bool, impl Read), Unusable> {
     let mut prologue = [0; 12];
-    file.read_at(&mut prologue, 0).is_ok()
-        && prologue == *[&MAGIC[..], &format.to_le_bytes()].concat()
+    input.read_exact(&mut prologue).map_err(unreadable)?;
+    let has_format = prologue == *[&MAGIC[..], &format.to_le_bytes()].concat();
+    Ok((has_format, io::Cursor::new(prologue).chain(input)))
 }
 
 /// The frames of a snapshot after its header, whatever the encoding of their bodies.

@@ -21,7 +21,7 @@ pub use prepared::BackupFault;
 pub(crate) use prepared::PreparedSnapshot;
 
 use std::{
-    io::{self, BufReader, BufWriter, Write as _},
+    io::{self, BufReader, BufWriter, Read, Write as _},
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, Weak},
 };
@@ -69,7 +69,7 @@ impl SnapshotFile {
     /// Loads the registry. This is separate from `open`, so that verifying a snapshot does not need
     /// the memory for a registry.
     pub(super) fn load(&self) -> Result<Registry, Unusable> {
-        load(&*self.file, Some(self.cluster)).map(|loaded| loaded.registry)
+        load(in_sequence(&*self.file)?, Some(self.cluster)).map(|loaded| loaded.registry)
     }
 
     /// Loads the registry from a snapshot that `open` has verified.
@@ -127,11 +127,11 @@ pub(super) struct LoadedSnapshot {
 
 /// Loads a registry from a snapshot file. If `cluster` is `None`, any cluster is accepted.
 pub(super) fn load(
-    file: &dyn DiskFile,
+    mut input: impl Read,
     cluster: Option<ClusterId>,
 ) -> Result<LoadedSnapshot, Unusable> {
     let mut records = Table::default();
-    let found = format::read(&mut in_sequence(file)?, cluster, |some| {
+    let found = format::read(&mut input, cluster, |some| {
         records.append(some.into_iter().collect());
     })?;
     let dataset = Dataset { meta: found.header.meta, records };
@@ -143,14 +143,14 @@ pub(super) fn load(
 /// Reads and verifies a file of any cluster, passing its records on in batches. The caller must
 /// discard them if an error follows.
 pub(super) fn verify(
-    file: &dyn DiskFile,
+    mut input: impl Read,
     take: impl FnMut(Vec<(Serial, Record)>),
 ) -> Result<Contents, Unusable> {
-    format::read(&mut in_sequence(file)?, None, take)
+    format::read(&mut input, None, take)
 }
 
 /// Returns a reader of a whole file.
-pub(super) fn in_sequence(file: &dyn DiskFile) -> Result<BufReader<Cursor<'_>>, DiskFault> {
+pub(super) fn in_sequence(file: &dyn DiskFile) -> Result<impl Read, DiskFault> {
     Ok(BufReader::new(Cursor::new(file)?))
 }
 

@@ -22,7 +22,7 @@ use crate::{
     registry::Dataset,
     storage::{
         disk::{
-            Disk,
+            Disk, DiskFile,
             files::{self, Cursor, WritePace},
         },
         fault::DiskFault,
@@ -149,7 +149,7 @@ impl SnapshotDir {
 /// Measures the free space before each write. One measurement at the start would not do: the file's
 /// size is not known yet, and other programs may use the disk meanwhile.
 struct SpaceGuard<'a> {
-    cursor: Cursor<'a>,
+    cursor: Cursor<&'a dyn DiskFile>,
     free: &'a dyn Fn() -> Option<u64>,
     is_wanted: Weak<()>,
     written: u64,

@@ -147,7 +147,8 @@ fn frames_of_another_snapshot_are_not_taken() {
     let path = Path::new(DIR).join("snapshot/spliced.new");
     let file = disk.share().create(&path).unwrap();
     file.write_at(&spliced, 0).unwrap();
-    let Err(Unusable::Damaged(_)) = snapshot::load(&*file, None) else {
+    let Err(Unusable::Damaged(_)) = snapshot::load(snapshot::in_sequence(&*file).unwrap(), None)
+    else {
         panic!("frames of another snapshot were taken");
     };
 }

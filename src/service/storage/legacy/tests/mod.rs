@@ -73,8 +73,8 @@ fn import(disk: &SimDisk, dir: &str) -> Result<(), StorageError> {
 
 /// Returns the records of a backup that 0.2.0 made of a directory, once all sessions have ended.
 fn expected(backup: &str) -> Vec<Record> {
-    let file = RealDisk.open(&fixture(backup), Access::Read).unwrap();
-    let mut registry = load_backup(&*file).unwrap().unwrap().registry;
+    let file = RealDisk.open_stream(&fixture(backup)).unwrap();
+    let mut registry = load_backup(file).unwrap().registry;
     crate::storage::end_sessions::end_sessions(&mut registry);
     records(&registry)
 }
