@@ -57,7 +57,15 @@ pub enum Finding {
         /// The number of records.
         records: u64,
     },
-    /// The image or snapshot is corrupt, or contradicts the log.
+    /// The image is unfinished or corrupt. A start discards it, and loads the registry from the
+    /// snapshot and the log.
+    Discardable {
+        /// The directory.
+        path: PathBuf,
+        /// Why it cannot be loaded.
+        what: String,
+    },
+    /// The snapshot is corrupt, sled hangs on the image, or either contradicts the log.
     Damaged {
         /// The file or directory.
         path: PathBuf,
@@ -68,6 +76,7 @@ pub enum Finding {
 
 impl CheckReport {
     /// Returns whether anything is damaged. The next start may still be able to repair the damage.
+    /// An image that it rebuilds does not count, because an ordinary crash can leave one.
     pub fn is_damaged(&self) -> bool {
         let damaged = |finding: &Finding| matches!(finding, Finding::Damaged { .. });
         let inconsistent = self.gap().is_some() || self.older_vote().is_some();
@@ -130,7 +139,7 @@ impl Finding {
     fn at(&self) -> Option<&SnapshotMeta> {
         match self {
             Self::Intact { at, .. } => Some(at),
-            Self::Absent | Self::Damaged { .. } => None,
+            Self::Absent | Self::Discardable { .. } | Self::Damaged { .. } => None,
         }
     }
 
@@ -150,8 +159,8 @@ impl fmt::Display for CheckReport {
             Ok(None) => writeln!(f, "raft log: none yet")?,
             Err(error) => writeln!(f, "raft log: {error}")?,
         }
-        let is_damaged = matches!(self.image, Finding::Damaged { .. });
-        let way_out = match is_damaged && self.log.is_ok() && self.gap().is_none() {
+        let is_discardable = matches!(self.image, Finding::Discardable { .. });
+        let way_out = match is_discardable && !self.is_damaged() {
             true => "; nothing is lost: the next start makes a new one",
             false => "",
         };
@@ -194,7 +203,9 @@ impl fmt::Display for Finding {
                     None => f.write_str("before the first entry"),
                 }
             }
-            Self::Damaged { path, what } => write!(f, "{}: {what}", path.display()),
+            Self::Discardable { path, what } | Self::Damaged { path, what } => {
+                write!(f, "{}: {what}", path.display())
+            }
         }
     }
 }
@@ -298,7 +309,7 @@ fn check_image(data_dir: &Path, cluster: ClusterId) -> Result<Finding, StorageEr
         FoundImage::Intact(intact) => {
             Finding::Intact { path, at: intact.at, records: intact.tally.records }
         }
-        FoundImage::Damaged(what) => Finding::Damaged { path, what },
+        FoundImage::Damaged(what) => Finding::Discardable { path, what },
         FoundImage::Hung => Finding::Damaged { path, what: "sled did not open it in time".into() },
     })
 }

@@ -249,7 +249,7 @@ async fn two_histories_in_one_directory_are_seen_by_start_check_and_backup() {
         assert!(text.contains(&id(2, last).to_string()), "{text}");
     };
     let report = storage::check(ours.path()).unwrap();
-    assert!(report.is_damaged());
+    assert!(report.is_damaged() && !report.to_string().contains("nothing is lost"), "{report}");
     names_both(&report.to_string());
 
     let file = ours.path().join("it.backup");

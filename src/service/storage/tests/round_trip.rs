@@ -137,9 +137,13 @@ async fn a_check_reports_and_changes_nothing() {
 
     fs::write(temp.path().join("registry/conf"), "rubbish, and more of it").unwrap();
     let report = check(temp.path()).unwrap();
-    assert_matches!(report.image, Finding::Damaged { .. }, "{report}");
+    assert_matches!(report.image, Finding::Discardable { .. }, "{report}");
     assert!(report.covers(20) && !report.covers(21));
-    assert!(report.is_damaged());
+    assert!(!report.is_damaged() && report.to_string().contains("nothing is lost"), "{report}");
+
+    fs::write(snapshot_file(temp.path()), "rubbish").unwrap();
+    let report = check(temp.path()).unwrap();
+    assert!(report.is_damaged() && !report.to_string().contains("nothing is lost"), "{report}");
 
     let _held = DataDir::open(temp.path(), NODE, None).unwrap();
     assert_matches!(check(temp.path()), Err(StorageError::Locked { .. }));
