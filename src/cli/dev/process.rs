@@ -4,7 +4,7 @@
 use std::{
     env,
     fs::{self, File},
-    io,
+    io::{self, Read as _, Seek as _, SeekFrom},
     path::{Path, PathBuf},
     process::{self, Child, Command, ExitStatus, Stdio},
     thread,
@@ -148,12 +148,20 @@ impl InstanceProcess {
 
     /// Returns the line of the log that best explains an exit with an error.
     pub(super) fn last_error(&self) -> String {
-        let log = fs::read(&self.log).unwrap_or_default();
+        let log = read_end(&self.log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         // Only the last few lines are searched, because earlier processes wrote to this log too.
         let error = log.lines().rev().take(10).find(|line| line.contains(" ERROR "));
         error.or_else(|| log.lines().next_back()).unwrap_or_default().to_owned()
     }
+}
+
+/// Reads the end of a log, which may have grown for months.
+fn read_end(log: &Path) -> io::Result<Vec<u8>> {
+    const END_BYTES: u64 = 64 * 1024;
+    let (mut file, mut bytes) = (File::open(log)?, Vec::new());
+    file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(END_BYTES)))?;
+    file.take(END_BYTES).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 impl Drop for InstanceProcess {

@@ -158,6 +158,10 @@ async fn write_state(
     answer(async {
         let chain = manager.room(&body.chain)?;
         sources.expect_state()?;
+        // Base64 has four characters for every three bytes, so the exact size is checked below.
+        if body.data.len() > ROOM_STATE_BYTES_MAX.div_ceil(3) * 4 {
+            return Err(refusal(RoomError::TooLarge));
+        }
         let data = BASE64_STANDARD.decode(&body.data);
         let data = data.map_err(|_| bad_request("`data` must be padded base64"))?;
         if data.len() > ROOM_STATE_BYTES_MAX {

@@ -14,6 +14,9 @@ use crate::{
     },
 };
 
+/// The largest file that is read. An intact one has about 200 bytes.
+const BYTES_MAX: usize = 64 * 1024;
+
 /// The layout of the data directory that this version reads and writes.
 pub(super) const FORMAT: u32 = 2;
 
@@ -89,7 +92,7 @@ pub(in crate::storage) fn read_identity(
     directory: &Path,
 ) -> Result<Option<Identity>, StorageError> {
     let path = directory.join(IDENTITY_FILE);
-    let Some(bytes) = files::read(disk, &path)? else { return Ok(None) };
+    let Some(bytes) = files::read(disk, &path, BYTES_MAX + 1)? else { return Ok(None) };
     parse_identity(&bytes, FORMAT).map(Some).map_err(|(what, way_out)| StorageError::Damaged {
         path,
         what,
@@ -103,7 +106,8 @@ pub(in crate::storage) fn read_legacy_identity(
     disk: &dyn Disk,
     directory: &Path,
 ) -> Option<Identity> {
-    parse_identity(&files::read(disk, &directory.join(IDENTITY_FILE)).ok()??, FORMAT_OF_0_2).ok()
+    let bytes = files::read(disk, &directory.join(IDENTITY_FILE), BYTES_MAX + 1).ok()??;
+    parse_identity(&bytes, FORMAT_OF_0_2).ok()
 }
 
 /// Parses an identity file of the format `expected`. An error holds a description and a remedy.
@@ -112,6 +116,9 @@ pub(super) fn parse_identity(
     expected: u32,
 ) -> Result<Identity, (String, &'static str)> {
     let damaged = |what: String| (what, REMEDY);
+    if bytes.len() > BYTES_MAX {
+        return Err(damaged(format!("it is larger than {} KiB", BYTES_MAX / 1024)));
+    }
     let file: IdentityFile =
         serde_json::from_slice(bytes).map_err(|error| damaged(format!("not readable: {error}")))?;
     if file.check != file.expected_check() {

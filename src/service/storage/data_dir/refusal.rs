@@ -15,6 +15,9 @@ use crate::storage::{
 /// lost its text.
 const REFUSAL_FILE: &str = "REFUSED";
 
+/// How much of the file is read and quoted. A reason has a few sentences.
+const REASON_BYTES_MAX: usize = 4096;
+
 /// Makes every later start refuse a data directory, with this reason and remedy.
 ///
 /// # Errors
@@ -51,7 +54,7 @@ pub(in crate::storage) fn check_refusal(
     directory: &Path,
 ) -> Result<(), StorageError> {
     let path = directory.join(REFUSAL_FILE);
-    let Some(why) = files::read(disk, &path)? else { return Ok(()) };
+    let Some(why) = files::read(disk, &path, REASON_BYTES_MAX)? else { return Ok(()) };
     let why = match String::from_utf8_lossy(&why).trim() {
         "" => format!(
             "this directory was marked unusable, and the reason was lost in a power cut; {REMEDY}"

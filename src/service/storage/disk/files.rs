@@ -17,15 +17,22 @@ use crate::{
     storage::{StorageError, fault::DiskFault},
 };
 
-/// Reads a whole file; `None` if it does not exist.
-pub(in crate::storage) fn read(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>, DiskFault> {
+/// Reads the first `bytes_max` bytes of a file, or all if it is shorter; `None` if it is missing.
+pub(in crate::storage) fn read(
+    disk: &dyn Disk,
+    path: &Path,
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, DiskFault> {
     let file = match disk.open(path, Access::Read) {
         Ok(file) => file,
         Err(fault) if fault.source.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(fault) => return Err(fault),
     };
     let mut bytes = Vec::new();
-    Cursor::new(&*file)?.read_to_end(&mut bytes).map_err(failed("read", path))?;
+    Cursor::new(&*file)?
+        .take(bytes_max as u64)
+        .read_to_end(&mut bytes)
+        .map_err(failed("read", path))?;
     Ok(Some(bytes))
 }
 

@@ -11,6 +11,22 @@ use crate::{
     storage::fault::{DiskFault, failed},
 };
 
+/// By how much another file of sled may exceed its data file. Those files hold a few settings, and
+/// an index of the data file.
+const EXCESS_BYTES_MAX: u64 = 16 << 20;
+
+/// Describes a file of an image that is too large to be sled's, if there is one. sled would read
+/// such a file into memory whole, before it verifies anything.
+pub(in crate::storage) fn find_oversized(image: &Path) -> Option<String> {
+    // Whoever opens or copies the files next reports those that cannot be read.
+    let size = |path: &Path| fs::metadata(path).map_or_default(|about| about.len());
+    let bytes_max = size(&image.join("db")).saturating_add(EXCESS_BYTES_MAX);
+    let dirs = [image.to_owned(), image.join("blobs")];
+    let mut paths = dirs.iter().flat_map(|dir| list(dir).unwrap_or_default());
+    let path = paths.find(|path| size(path) > bytes_max)?;
+    Some(format!("{} has {} bytes, more than sled writes", path.display(), size(&path)))
+}
+
 /// Returns the paths in a directory, or an empty list if the directory is missing.
 pub(super) fn list(dir: &Path) -> Result<Vec<PathBuf>, DiskFault> {
     let entries = match fs::read_dir(dir) {

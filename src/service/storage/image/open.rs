@@ -49,6 +49,9 @@ pub(super) fn open(
     if !path.exists() {
         return Ok(FoundImage::Absent);
     }
+    if let Some(what) = dirs::find_oversized(path) {
+        return Ok(FoundImage::Damaged(what));
+    }
     let (sender, receiver) = mpsc::channel();
     let (owned_path, owned_options) = (path.to_path_buf(), options.clone());
     quiet_thread()

@@ -329,6 +329,9 @@ impl ImageCopy {
     ) -> Result<Self, StorageError> {
         let path = data_dir::registry_dir(data_dir);
         let scratch = ScratchDir::new()?;
+        if let Some(what) = dirs::find_oversized(&path) {
+            return Ok(Self { found: FoundImage::Damaged(what), _scratch: scratch });
+        }
         let copy = scratch.path().join("registry");
         if path.exists() {
             let operation = "make a temporary copy (in TMPDIR) of";

@@ -52,7 +52,7 @@ fn image_files(path: &Path) -> Vec<std::path::PathBuf> {
     all
 }
 
-fn snapshot_file(path: &Path) -> std::path::PathBuf {
+pub(super) fn snapshot_file(path: &Path) -> std::path::PathBuf {
     files::list(&RealDisk, &path.join("snapshot")).unwrap().remove(0)
 }
 

@@ -5,7 +5,7 @@ use std::{assert_matches, collections::BTreeMap};
 use openraft::storage::RaftLogStorage as _;
 use tokio::sync::mpsc;
 
-use super::*;
+use super::{damage::snapshot_file, *};
 use crate::{
     golden, platform,
     registry::Instance,

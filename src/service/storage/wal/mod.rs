@@ -33,6 +33,7 @@ mod read;
 mod recover;
 mod segment;
 mod state;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod writer;

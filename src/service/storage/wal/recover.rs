@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use super::{
     LogIds, Sizes,
     format::WalFormat,
-    frame::{Encoded, Id, SEGMENT_HEADER_BYTES, Seal, SegmentHeader, entries_of, known_durable},
+    frame::{Encoded, Id, SEGMENT_HEADER_BYTES, Seal, SegmentHeader, entries_of},
     log::{Log, WrittenFrames},
     segment::{
         FrameMark, LogFrame, LogFrameError, LogFrameReader, Segment, parse_segment_name,
         segment_name,
     },
     state::{NEW_STATE_NAME, OpenedState, STATE_NAME, SavedState, StateFile},
+    tail::{SegmentTail, TAIL_BYTES_MAX, classify_tail},
 };
 use crate::storage::{
     ErrorSource, LogError,
@@ -200,22 +201,27 @@ impl Replay<'_> {
                 Ok(None) => return Ok(0),
                 Err(LogFrameError::Disk(fault)) => return Err(fault.into()),
                 Err(LogFrameError::Bad(what)) => {
-                    let mut rest = vec![0; usize::try_from(size - offset).expect("fits in memory")];
-                    file.read_at(&mut rest, offset)?;
                     // This part of the log was acknowledged, so the bad frame is corruption and not
                     // a torn write.
                     if !is_last || offset < self.durable {
                         return Err(LogError::damaged(&path, offset, what));
                     }
-                    // Only preallocated zeros remain, so the log ends cleanly here.
-                    if rest.iter().all(|byte| *byte == 0) {
-                        log.current_mut().file_bytes = size;
-                        return Ok(0);
-                    }
-                    if known_durable(&rest, self.seal, offset) {
-                        return Err(LogError::damaged(&path, offset, what));
-                    }
-                    return Ok(size - offset);
+                    return match classify_tail(&*file, self.seal, offset..size)? {
+                        SegmentTail::Zeros => {
+                            log.current_mut().file_bytes = size;
+                            Ok(0)
+                        }
+                        SegmentTail::Torn => Ok(size - offset),
+                        SegmentTail::Durable => Err(LogError::damaged(&path, offset, what)),
+                        SegmentTail::TooLong => {
+                            let (bytes, mib) = (size - offset, TAIL_BYTES_MAX >> 20);
+                            let what = format!(
+                                "{bytes} bytes follow the last intact frame, but a crash leaves \
+                                 less than {mib} MiB"
+                            );
+                            Err(LogError::damaged(&path, offset, what))
+                        }
+                    };
                 }
             }
         }

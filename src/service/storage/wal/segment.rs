@@ -12,6 +12,10 @@ use crate::storage::{
     fault::DiskFault,
 };
 
+/// A longer body is rejected before memory is allocated for it. A frame takes no further entry once
+/// it has 1 MiB, and an entry has at most 16 MiB.
+const BODY_BYTES_MAX: u32 = 32 << 20;
+
 /// The in-memory metadata of a segment, and its open file.
 #[derive(Clone, Debug)]
 pub(super) struct Segment {
@@ -172,6 +176,9 @@ impl LogFrameReader<'_> {
         let Some((header, sum)) = FrameHeader::decode(&bytes, self.seal) else {
             return Err(LogFrameError::Bad("a frame's header is damaged"));
         };
+        if header.body_bytes > BODY_BYTES_MAX {
+            return Err(LogFrameError::Bad("a frame has an impossible length"));
+        }
         if left < header.frame_bytes() {
             return Err(LogFrameError::Bad("a frame's entries are cut off"));
         }
@@ -187,7 +194,23 @@ impl LogFrameReader<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::assert_matches;
+
     use super::*;
+    use crate::storage::RealDisk;
+
+    #[test]
+    fn an_impossibly_long_frame_is_not_read() {
+        let (dir, seal) = (tempfile::tempdir().unwrap(), Seal::new(&[1; 16], &[2; 16]));
+        let file = RealDisk.create(&dir.path().join("segment")).unwrap();
+        let body_bytes = BODY_BYTES_MAX + 1;
+        let header =
+            FrameHeader { body_bytes, first: 1, count: 1, body_sum: 0, durable: 0, chain: 0 };
+        file.write_at(&header.encode(&seal).0, 0).unwrap();
+        let end = header.frame_bytes();
+        let read = LogFrameReader { file: &*file, seal: &seal, offset: 0, end }.next();
+        assert_matches!(read, Err(LogFrameError::Bad("a frame has an impossible length")));
+    }
 
     #[test]
     fn only_the_names_we_give_are_segments() {
