@@ -11,7 +11,7 @@ use super::{
     blocks::{BlockSet, block_count, bytes_in},
     content::FileContent,
     inbox::{DownloadError, InboxDir},
-    list::{FileList, LIST_BYTES_MAX, ListEntry, ListError},
+    list::{ENTRIES_MAX, FileList, LIST_BYTES_MAX, ListEntry, ListError},
     message::{OfferDetails, REQUEST_RANGES_MAX, ReceiverState, TransferOffer},
     name::check_name,
     screen::{
@@ -241,6 +241,9 @@ fn first_stage(
     let name = match &offer.details {
         None => offer.file.name.clone().into_bytes(),
         Some(OfferDetails::Name(name)) => name.clone(),
+        Some(OfferDetails::List(totals)) if totals.files > ENTRIES_MAX as u64 => {
+            return Err(ListError::TooMany.into());
+        }
         Some(OfferDetails::List(_)) => {
             return match content.size {
                 0 => Err(ListError::Invalid.into()),

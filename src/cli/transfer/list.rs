@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use indicatif::{HumanBytes, HumanCount};
+use ring::digest::SHA256_OUTPUT_LEN;
 use serde::{Deserialize, Serialize};
 
 use super::{blocks::block_count, content::FileContent};
@@ -51,6 +52,42 @@ pub(super) struct ListTotals {
     pub(super) bytes: u64,
 }
 
+/// Checks entries against the limits of a list, one at a time. It needs no digests, so a sender can
+/// do that before it reads any file.
+#[derive(Debug, Default)]
+pub(super) struct ListBudget {
+    entries: usize,
+    bytes: u64,
+}
+
+impl ListBudget {
+    /// Counts an entry. `size` is `None` for a folder.
+    pub(super) fn add(
+        &mut self,
+        depth: usize,
+        name: &[u8],
+        size: Option<u64>,
+    ) -> Result<(), ListError> {
+        // The encoding has seven bits of a number in each byte.
+        let number = |it: u64| u64::from(it.max(1).ilog2() / 7 + 1);
+        let name_bytes = name.len() as u64;
+        let content = 1 + size.map_or_default(|size| number(size) + SHA256_OUTPUT_LEN as u64);
+        self.entries += 1;
+        self.bytes += number(depth as u64) + number(name_bytes) + name_bytes + content;
+        if self.entries > ENTRIES_MAX {
+            Err(ListError::TooMany)
+        } else if depth > DEPTH_MAX {
+            Err(ListError::TooDeep)
+        } else if !(1..=SOURCE_NAME_BYTES_MAX).contains(&name.len()) {
+            Err(ListError::Name)
+        } else if self.bytes > LIST_BYTES_MAX {
+            Err(ListError::TooLong)
+        } else {
+            Ok(())
+        }
+    }
+}
+
 #[derive(Debug)]
 struct PlacedEntry {
     entry: ListEntry,
@@ -70,10 +107,9 @@ impl FileList {
         Self::collect(entries.into_iter().map(Ok), first_block)
     }
 
-    pub(super) fn encode(entries: &[ListEntry]) -> Result<Vec<u8>, ListError> {
+    pub(super) fn encode(entries: &[ListEntry]) -> Vec<u8> {
         let encode = |it| postcard::to_vec(it).expect("every entry can be encoded");
-        let bytes: Vec<u8> = entries.iter().flat_map(encode).collect();
-        if bytes.len() as u64 > LIST_BYTES_MAX { Err(ListError::TooLong) } else { Ok(bytes) }
+        entries.iter().flat_map(encode).collect()
     }
 
     /// Decodes the first blocks of a transfer. Those of the files follow them.
@@ -94,16 +130,12 @@ impl FileList {
         mut next_block: u64,
     ) -> Result<Self, ListError> {
         let (mut placed, mut folders, mut totals) = (Vec::new(), Vec::new(), ListTotals::default());
+        let mut budget = ListBudget::default();
         for entry in entries {
             let entry = entry?;
-            if placed.len() == ENTRIES_MAX {
-                return Err(ListError::TooMany);
-            } else if entry.depth > DEPTH_MAX {
-                return Err(ListError::TooDeep);
-            } else if entry.depth > folders.len() {
+            budget.add(entry.depth, &entry.name, entry.content.map(|it| it.size))?;
+            if entry.depth > folders.len() {
                 return Err(ListError::Invalid);
-            } else if !(1..=SOURCE_NAME_BYTES_MAX).contains(&entry.name.len()) {
-                return Err(ListError::Name);
             }
             folders.truncate(entry.depth);
             let (parent, start) = (folders.last().copied(), next_block);
@@ -166,7 +198,7 @@ mod tests {
 
     fn example() -> Vec<u8> {
         let files = [entry(1, "a", Some(65_537)), entry(1, "e", Some(0)), entry(0, "b", Some(1))];
-        FileList::encode(&[&[entry(0, "d", None)], &files[..]].concat()).unwrap()
+        FileList::encode(&[&[entry(0, "d", None)], &files[..]].concat())
     }
 
     #[test]
@@ -184,7 +216,7 @@ mod tests {
 
     #[test]
     fn a_file_list_beyond_the_limits_is_rejected() {
-        let error = |it: &[ListEntry]| FileList::decode(&FileList::encode(it).unwrap()).err();
+        let error = |it: &[ListEntry]| FileList::decode(&FileList::encode(it)).err();
         let nested: Vec<_> = (0..=DEPTH_MAX + 1).map(|depth| entry(depth, "d", None)).collect();
         let many = vec![entry(0, "d", None); ENTRIES_MAX + 1];
         for (entries, why) in [(nested, ListError::TooDeep), (many, ListError::TooMany)] {
@@ -196,6 +228,18 @@ mod tests {
         let (huge, inner) = (entry(0, "f", Some(u64::MAX)), entry(1, "f", Some(0)));
         for entries in [&[][..], &[huge.clone(), huge.clone()], &[huge, inner]] {
             assert_eq!(error(entries), Some(ListError::Invalid));
+        }
+    }
+
+    #[test]
+    fn the_budget_counts_the_bytes_of_the_encoding() {
+        for size in [None, Some(0), Some(127), Some(128), Some(1 << 35), Some(u64::MAX)] {
+            for name in [1, 127, 128, 1024].map(|length| "x".repeat(length)) {
+                let mut budget = ListBudget::default();
+                budget.add(DEPTH_MAX, name.as_bytes(), size).unwrap();
+                let encoded = FileList::encode(&[entry(DEPTH_MAX, &name, size)]);
+                assert_eq!(budget.bytes, encoded.len() as u64, "{size:?} {name}");
+            }
         }
     }
 

@@ -31,7 +31,7 @@ impl TransferSource {
         let single = if let [ListEntry { content, .. }] = entries[..] { content } else { None };
         let encoded_list = match single {
             Some(_) => Vec::new(),
-            None => FileList::encode(&entries).map_err(beyond_limit)?,
+            None => FileList::encode(&entries),
         };
         let first_block = block_count(encoded_list.len() as u64);
         let list = FileList::new(entries, first_block).map_err(beyond_limit)?;

@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     access::EntryAccess,
-    list::{DEPTH_MAX, ENTRIES_MAX, ListError},
+    list::{ENTRIES_MAX, ListBudget, ListError},
     screen::TransferScreen,
 };
 use crate::cli::{args::SendArgs, failure::Failure};
@@ -38,7 +38,8 @@ pub(super) struct SourceEntry {
 /// Returns the entries in the order of a list.
 pub(super) fn walk(args: &SendArgs, screen: &TransferScreen) -> Result<Vec<SourceEntry>, Failure> {
     let names = top_names(&args.files, args.save_as.as_deref())?;
-    let mut walk = SourceWalk { entries: Vec::new(), skips_special: args.skip_special, screen };
+    let (budget, skips_special) = (ListBudget::default(), args.skip_special);
+    let mut walk = SourceWalk { entries: Vec::new(), budget, skips_special, screen };
     for (path, name) in args.files.iter().cloned().zip(names) {
         if !is_stdin(&path) {
             walk.add(path, name, 0, EntryAccess::Ordinary)?;
@@ -50,7 +51,7 @@ pub(super) fn walk(args: &SendArgs, screen: &TransferScreen) -> Result<Vec<Sourc
             ));
         } else {
             let (kind, access) = (SourceKind::Stdin, EntryAccess::Private);
-            walk.push(SourceEntry { path, name, depth: 0, kind, access })?;
+            walk.push(SourceEntry { path, name, depth: 0, kind, access }, Some(0))?;
         }
     }
     Ok(walk.entries)
@@ -95,6 +96,7 @@ fn top_names(paths: &[PathBuf], save_as: Option<&OsStr>) -> Result<Vec<OsString>
 
 struct SourceWalk<'a> {
     entries: Vec<SourceEntry>,
+    budget: ListBudget,
     skips_special: bool,
     screen: &'a TransferScreen,
 }
@@ -124,10 +126,11 @@ impl SourceWalk<'_> {
                 return Err(beyond_limit(ListError::TooMany));
             }
             let kind = SourceKind::Folder;
-            self.push(SourceEntry { path: path.clone(), name, depth, kind, access })?;
+            self.push(SourceEntry { path: path.clone(), name, depth, kind, access }, None)?;
             names.into_iter().try_for_each(|it| self.add(path.join(&it), it, depth + 1, access))
         } else if about.is_file() || is_named {
-            self.push(SourceEntry { path, name, depth, kind: SourceKind::File, access })
+            let kind = SourceKind::File;
+            self.push(SourceEntry { path, name, depth, kind, access }, Some(about.len()))
         } else {
             self.skip(&path, &about)
         }
@@ -145,12 +148,9 @@ impl SourceWalk<'_> {
         Ok(())
     }
 
-    fn push(&mut self, entry: SourceEntry) -> Result<(), Failure> {
-        if entry.depth > DEPTH_MAX {
-            return Err(beyond_limit(ListError::TooDeep));
-        } else if self.entries.len() == ENTRIES_MAX {
-            return Err(beyond_limit(ListError::TooMany));
-        }
+    /// `size` is `None` for a folder, and 0 for a stream, whose size is not known yet.
+    fn push(&mut self, entry: SourceEntry, size: Option<u64>) -> Result<(), Failure> {
+        self.budget.add(entry.depth, entry.name.as_encoded_bytes(), size).map_err(beyond_limit)?;
         self.entries.push(entry);
         Ok(())
     }
