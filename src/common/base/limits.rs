@@ -145,9 +145,10 @@ pub const MEMBER_SHORT_PAGE_MAX: usize = 32;
 /// between are combined.
 pub const MEMBER_PUSH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The departures that are kept for the subscribers of one chain, in 4 KiB. A subscriber that falls
-/// further behind reads the list again.
-pub const MEMBER_DEPARTURES_MAX: usize = 256;
+/// The departures that an instance keeps for the subscribers of one chain: a base, and more for
+/// each subscriber, because a room's members may be spread over five instances. A subscriber that
+/// falls further behind reads the list again.
+pub const MEMBER_DEPARTURES_KEPT: (usize, usize) = (256, 5);
 
 /// The largest state of a room.
 pub const ROOM_STATE_BYTES_MAX: usize = 16 * 1024;

@@ -163,6 +163,8 @@ impl ListAudience {
             if let Err(stop) = written {
                 reader.stopped_push = Some(Box::new((page, stop)));
                 reader.idle_task.take().into_iter().for_each(Waker::wake);
+            } else if reader.cursor.has_updates() {
+                next_due = next_due.into_iter().chain([reader.next_push_at]).min();
             }
         }
     }

@@ -1,28 +1,35 @@
 //! The recent changes of one chain, kept once for all its subscribers.
 //!
 //! Only departures and updates need a record. Arrivals have the highest ranks, so a cursor finds
-//! them in the registry, and a change of a room's state shows in its version.
+//! them in the registry, and a change of a room's state shows in its version. An update only
+//! names its member, so the latest one replaces the earlier ones, and no reader falls behind them.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque},
     time::{Duration, Instant},
 };
 
 use crate::{
     base::{
         departure::DepartureReason,
-        limits::{MEMBER_DEPARTURES_MAX, MEMBER_PUSH_INTERVAL},
+        limits::{MEMBER_DEPARTURES_KEPT, MEMBER_PUSH_INTERVAL},
     },
     registry::Serial,
 };
 
 /// The interval between two pushes of arrivals: 1 ms per subscriber, up to 1 s. Most of a push's
 /// cost is one system call per subscriber, which only combining changes can save. Other changes are
-/// not delayed: a departure may change the host, and the feed keeps only a few items.
+/// not delayed: a departure may change the host, and the feed keeps only a few of them.
 const ARRIVAL_INTERVAL: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(1));
 
 /// The rank of a member that has changed. For a departure, the client and the reason follow.
 pub(super) type FeedItem = (Serial, Option<(Serial, DepartureReason)>);
+
+/// Returns how many departures are kept for a chain with this many subscribers at this instance.
+pub(super) fn departures_kept(subscribers: usize) -> usize {
+    let (base, each) = MEMBER_DEPARTURES_KEPT;
+    base + each * subscribers
+}
 
 #[derive(Debug, Default)]
 pub(super) struct ListFeed {
@@ -30,8 +37,15 @@ pub(super) struct ListFeed {
     pub(super) generation: u64,
     /// The number of items ever recorded, including the items that have been dropped.
     pub(super) count: u64,
-    /// The most recent items, oldest first.
-    kept: VecDeque<FeedItem>,
+    /// The recent departures and each member's latest update, by their position: the value of
+    /// `count` when they were recorded.
+    kept: BTreeMap<u64, FeedItem>,
+    /// The positions of the kept departures, oldest first.
+    departures: VecDeque<u64>,
+    /// The positions of the kept updates, by rank.
+    updates: BTreeMap<Serial, u64>,
+    /// The position after the last departure that has been dropped.
+    complete_from: u64,
     /// Whether members have joined for whom no push has been triggered yet.
     has_arrivals: bool,
     arrivals_due_at: Option<Instant>,
@@ -41,12 +55,26 @@ impl ListFeed {
     pub(super) fn record(&mut self, item: Option<FeedItem>) {
         self.generation += 1;
         self.has_arrivals = false;
-        if let Some(item) = item {
-            if self.kept.len() == MEMBER_DEPARTURES_MAX {
-                self.kept.pop_front();
-            }
-            self.kept.push_back(item);
-            self.count += 1;
+        let Some((rank, departure)) = item else { return };
+        let outdated = if departure.is_some() {
+            self.departures.push_back(self.count);
+            self.updates.remove(&rank)
+        } else {
+            self.updates.insert(rank, self.count)
+        };
+        if let Some(position) = outdated {
+            self.kept.remove(&position);
+        }
+        self.kept.insert(self.count, (rank, departure));
+        self.count += 1;
+    }
+
+    /// Drops the oldest departures that exceed the limit.
+    pub(super) fn trim(&mut self, subscribers: usize) {
+        let excess = self.departures.len().saturating_sub(departures_kept(subscribers));
+        for position in self.departures.drain(..excess) {
+            self.kept.remove(&position);
+            self.complete_from = position + 1;
         }
     }
 
@@ -71,9 +99,9 @@ impl ListFeed {
         None
     }
 
-    /// Returns the items after the first `position`, unless some of them are no longer kept.
-    pub(super) fn since(&self, position: u64) -> Option<impl Iterator<Item = &FeedItem>> {
-        let new = usize::try_from(self.count - position).ok()?;
-        Some(self.kept.range(self.kept.len().checked_sub(new)?..))
+    /// Returns the items from `position` on, each with its position, unless a departure among them
+    /// has been dropped.
+    pub(super) fn since(&self, position: u64) -> Option<impl Iterator<Item = (&u64, &FeedItem)>> {
+        (position >= self.complete_from).then(|| self.kept.range(position..))
     }
 }

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use super::feed::departures_kept;
 use crate::{
     base::{
         ids::{MemberId, MemberIdExt as _},
-        limits::MEMBER_DEPARTURES_MAX,
         room::{RoomError, StateBytes},
     },
     registry::{Account, MemberFacts, Registry, Serial},
@@ -68,7 +68,7 @@ impl LineCache {
         if self.members.len() > CACHED_MEMBERS_MIN + 5 * subscribers {
             self.members.clear();
         }
-        while self.departures.len() > MEMBER_DEPARTURES_MAX {
+        while self.departures.len() > departures_kept(subscribers) {
             self.departures.pop_first();
         }
     }

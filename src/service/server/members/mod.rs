@@ -139,18 +139,21 @@ impl MemberLists {
     /// Records the changes of an entry, to be pushed to the subscribers of their chains.
     pub(crate) fn publish(&self, members: &[MemberChange], rooms: &[RoomChange]) {
         let audiences = mutex::lock(&self.audiences);
+        // Updates come first, because only a later departure removes one from the feed.
+        for change in rooms {
+            let Some(audience) = audiences.get(&change.chain) else { continue };
+            self.record(audience, change.rank.map(|rank| (rank, None)));
+        }
         for change in members {
             let Some(audience) = audiences.get(&change.chain) else { continue };
             if let Some(why) = change.why {
                 self.record(audience, Some((change.rank, Some((change.client, why)))));
+                let subscribers = mutex::lock(&audience.readers).len();
+                mutex::lock(&audience.feed).trim(subscribers);
             } else {
                 mutex::lock(&audience.feed).record_arrival();
                 self.request_round(audience);
             }
-        }
-        for change in rooms {
-            let Some(audience) = audiences.get(&change.chain) else { continue };
-            self.record(audience, change.rank.map(|rank| (rank, None)));
         }
     }
 

@@ -86,12 +86,21 @@ pub(super) struct ListCursor {
     request: PageRequest,
     /// The value of the feed's change counter when this cursor last read the feed.
     generation: u64,
-    /// The number of feed items that this cursor has processed.
+    /// The position of the next feed item to process.
     position: u64,
+    updates: PendingUpdates,
     /// The end of the last page.
     end: PageEnd,
     /// The version of the state that was sent last.
     version: Option<PagedVersion>,
+}
+
+/// The ranks of the changed members that a session is to be sent again. They may take several
+/// pages, and are sent in rounds, so that the members with low ranks cannot starve the others.
+#[derive(Debug, Default)]
+struct PendingUpdates {
+    this_round: BTreeSet<Serial>,
+    next_round: BTreeSet<Serial>,
 }
 
 /// A page that is being sent.
@@ -103,8 +112,9 @@ pub(super) struct PageProgress {
     is_pushed: bool,
     listed: usize,
     bytes: usize,
-    /// The ranks whose members are to be sent again.
-    updated: BTreeSet<Serial>,
+    /// The part of `bytes` that is changed members. They have a budget of their own, so that a room
+    /// that changes constantly is still listed.
+    updated_bytes: usize,
     is_state_off: bool,
     /// The state that is to follow the members, and how many of its parts are sent.
     state: Option<(PagedState, usize)>,
@@ -170,13 +180,19 @@ impl ListCursor {
     ) -> Self {
         let (generation, position) = (feed.generation, feed.count);
         let end = PageEnd { next: 0, has_more: true, host: None, epoch: None };
-        Self { recipient, client, request, generation, position, end, version: None }
+        let updates = PendingUpdates::default();
+        Self { recipient, client, request, generation, position, updates, end, version: None }
     }
 
     /// Returns whether there may be changes to push. While there are more pages, the client asks
     /// for each page, so that a long list does not queue up in front of its other messages.
     pub(super) fn needs_push(&self, feed: &ListFeed) -> bool {
-        !self.end.has_more && self.generation != feed.generation
+        !self.end.has_more && (self.generation != feed.generation || self.has_updates())
+    }
+
+    /// Returns whether changed members are left for a later page.
+    pub(super) fn has_updates(&self) -> bool {
+        !(self.updates.this_round.is_empty() && self.updates.next_round.is_empty())
     }
 
     /// Begins the answer to a request.
@@ -198,7 +214,7 @@ impl ListCursor {
             is_pushed,
             listed: 0,
             bytes: 0,
-            updated: BTreeSet::new(),
+            updated_bytes: 0,
             is_state_off: self.request.state && self.recipient.rooms.options().is_state_off,
             state: None,
             is_listed: false,
@@ -245,13 +261,14 @@ impl ListCursor {
             if self.request.watch {
                 self.append_departures(page, &mutex::lock(feed), lines, &mut chunk)?;
             }
+            let updated = self.updates.due();
             let content = source.read_as(self.recipient.session, |registry, account| {
                 if account.client != self.client {
                     return Err(PageRefusal::NotJoined);
                 }
-                Ok(page.read_content(registry, &account.chain, lines, chunk.len()))
+                Ok(page.read_content(registry, &account.chain, updated, lines, chunk.len()))
             })?;
-            page.append_members(&content, source, lines, &mut chunk);
+            page.append_members(&content, updated, source, lines, &mut chunk);
             if let Some(state) = content.state.filter(|_| page.is_listed) {
                 let version = version_of(&state);
                 page.state = (self.version.replace(version) != Some(version)).then_some((state, 0));
@@ -270,16 +287,16 @@ impl ListCursor {
     }
 
     /// Appends the departures of members that the client already knows, until the chunk is full.
-    /// Members that were only updated are noted in `page`, to be sent again.
+    /// Members that were only updated are noted, to be sent again.
     fn append_departures(
         &mut self,
-        page: &mut PageProgress,
+        page: &PageProgress,
         feed: &ListFeed,
         lines: &mut LineCache,
         chunk: &mut Vec<u8>,
     ) -> Result<(), PageRefusal> {
         self.generation = feed.generation;
-        for &(rank, end) in feed.since(self.position).ok_or(PageRefusal::Lagged)? {
+        for (&position, &(rank, end)) in feed.since(self.position).ok_or(PageRefusal::Lagged)? {
             if chunk.len() >= CHUNK_BYTES {
                 break;
             }
@@ -290,13 +307,30 @@ impl ListCursor {
                 Some((client, why)) => {
                     let node = MemberId::from_raw(client.0);
                     let left = ServerMessage::Left { node, rank: rank.0, why: Some(why) };
-                    chunk.extend_from_slice(lines.departure(self.position, &left));
+                    chunk.extend_from_slice(lines.departure(position, &left));
                 }
-                None => page.updated.extend(page.request.current.then_some(rank)),
+                None if page.request.current => self.updates.insert(rank),
+                None => {}
             }
-            self.position += 1;
+            self.position = position + 1;
         }
         Ok(())
+    }
+}
+
+impl PendingUpdates {
+    fn insert(&mut self, rank: Serial) {
+        if !self.this_round.contains(&rank) {
+            self.next_round.insert(rank);
+        }
+    }
+
+    /// Returns the rest of the current round, after beginning the next one if it is over.
+    fn due(&mut self) -> &mut BTreeSet<Serial> {
+        if self.this_round.is_empty() {
+            self.this_round = std::mem::take(&mut self.next_round);
+        }
+        &mut self.this_round
     }
 }
 
@@ -318,6 +352,7 @@ impl PageProgress {
         &mut self,
         registry: &Registry,
         chain: &ChainName,
+        due: &mut BTreeSet<Serial>,
         lines: &mut LineCache,
         mut bytes: usize,
     ) -> ChunkContent {
@@ -331,9 +366,17 @@ impl PageProgress {
                 key
             })
         };
-        self.updated.retain(|rank| registry.member_at(*rank).is_some());
-        let updated = self.updated.iter().filter_map(|it| Some((*it, registry.member_at(*it)?)));
-        let updated = updated.map_while(&mut select).collect();
+        let (mut updated, mut gone) = (Vec::new(), Vec::new());
+        for &rank in due.iter().take_while(|_| self.updated_bytes < MEMBER_PAGE_BYTES_MAX) {
+            match registry.member_at(rank).map(|account| select((rank, account))) {
+                Some(Some(key)) => updated.push(key),
+                Some(None) => break,
+                None => gone.push(rank),
+            }
+        }
+        for rank in gone {
+            due.remove(&rank);
+        }
         // Read an extra member, to find out whether another page follows.
         let wanted = self.request.limit - self.listed + 1;
         let unlisted = registry.chain_members(chain, Serial(self.end.next)).take(wanted);
@@ -354,6 +397,7 @@ impl PageProgress {
     fn append_members(
         &mut self,
         content: &ChunkContent,
+        due: &mut BTreeSet<Serial>,
         source: &PageSource,
         lines: &mut LineCache,
         chunk: &mut Vec<u8>,
@@ -362,12 +406,14 @@ impl PageProgress {
             if chunk.len() >= CHUNK_BYTES {
                 break;
             }
-            chunk.extend_from_slice(lines.member(key));
-            self.updated.remove(&key.rank);
+            let line = lines.member(key);
+            chunk.extend_from_slice(line);
+            self.updated_bytes += line.len();
+            due.remove(&key.rank);
         }
         let mut unlisted = content.unlisted.iter();
         self.end.has_more = loop {
-            if self.bytes + chunk.len() >= MEMBER_PAGE_BYTES_MAX && self.updated.is_empty() {
+            if self.bytes + chunk.len() - self.updated_bytes >= MEMBER_PAGE_BYTES_MAX {
                 break true;
             }
             if chunk.len() >= CHUNK_BYTES {

@@ -11,7 +11,9 @@ use super::{audience::FAN_OUT_BATCH, *};
 use crate::{
     base::{
         ids::{HeadAddr, Incarnation, InstanceId, Socket, Source, TailAddr, Timestamp},
-        limits::{MEMBER_PAGE_MAX, MEMBER_PUSH_INTERVAL, MEMBER_SHORT_PAGE_MAX},
+        limits::{
+            MEMBER_PAGE_BYTES_MAX, MEMBER_PAGE_MAX, MEMBER_PUSH_INTERVAL, MEMBER_SHORT_PAGE_MAX,
+        },
         room::{MemberAction, StateBytes},
     },
     registry::{AfterSend, Command, MemberCommand, Profile, Proposal, Registry, Rules, SignIn},
@@ -108,6 +110,11 @@ impl TestRoom {
             id,
             MemberAction::SetState { epoch, version, data: StateBytes(data.into()) },
         );
+    }
+
+    fn set_data(&self, number: u16, id: u64, data: &str) {
+        let action = MemberAction::SetData(data.into());
+        self.apply(Command::Room(Box::new(MemberCommand::new(session(number), id, action))));
     }
 
     fn reader(&self, number: u16) -> TestReader {
@@ -331,4 +338,54 @@ async fn no_page_follows_the_last_message_of_a_session() {
     reader.socket.set_capacity(usize::MAX);
     assert!(reader.connection.try_flush().unwrap());
     assert_eq!(reader.socket.taken(), "ERROR");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_thousand_members_change_their_data_and_nobody_reads_the_list_again() {
+    let room = TestRoom::new(1000);
+    let readers = room.idle_subscribers(2).await;
+    for (id, colour) in [(1, "red"), (2, "blue")] {
+        (0..1000).for_each(|number| room.set_data(number, id, &colour.repeat(60)));
+    }
+    settle().await;
+    for reader in readers {
+        assert!(reader.subscription.take_stopped_push().is_none());
+        let pages = reader.socket.taken();
+        assert_eq!(pages.lines().filter(|line| line.contains("blue")).count(), 1000);
+        assert!(!pages.contains("redred") && !pages.contains(r#""more":true"#));
+        let longest = pages.split("MEMBERS").map(str::len).max().unwrap();
+        assert!(longest < MEMBER_PAGE_BYTES_MAX + 4096, "{longest}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn constant_changes_starve_neither_the_youngest_member_nor_a_newcomer() {
+    let room = TestRoom::new(400);
+    let reader = room.idle_subscribers(1).await.remove(0);
+    room.set_data(399, 1, "youngest");
+    room.join(400);
+    for id in 1..=3 {
+        // More than a page holds.
+        (0..399).for_each(|number| room.set_data(number, id, &id.to_string().repeat(250)));
+        sleep(MEMBER_PUSH_INTERVAL).await;
+    }
+    let pages = reader.socket.taken();
+    assert!(pages.contains("youngest"));
+    assert_eq!(pages.lines().filter(|it| it.contains("rank") && !it.contains("data")).count(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn half_of_a_large_room_leaves_and_nobody_reads_the_list_again() {
+    let room = TestRoom::new(600);
+    let readers = room.idle_subscribers(10).await;
+    for number in 300..600 {
+        room.set_data(number, 1, "leaving");
+        room.apply(Command::Leave { session: session(number) });
+    }
+    settle().await;
+    for reader in &readers {
+        assert_eq!(reader.socket.taken().matches("LEFT").count(), 300);
+    }
+    let feed = mutex::lock(&readers[0].subscription.audience.feed);
+    assert_eq!(feed.since(0).unwrap().count(), 300, "the updates have gone with their members");
 }
