@@ -159,10 +159,12 @@ impl SnapshotReceiver {
                 *kept = draft.map(|draft| (offer, Kept::Draft(draft)));
                 return Err(error);
             }
-            Err(Unfilled::File(error)) => {
-                return Ok(Response::Failed(format!("its disk cannot store it ({error})")));
-            }
+            Err(Unfilled::File(error)) => return Ok(unstorable(&error)),
         };
+        // The disk may have filled up during the transfer, or may not have been measured before it.
+        if let Err(error) = self.expect_space(offer.bytes, offer.bytes) {
+            return Ok(unstorable(&error));
+        }
         let response = install(&self.raft, &self.faults, whole, attempt.vote).await;
         if let Response::Snapshot(installed) = &response {
             *kept = Some((offer, Kept::Installed(attempt.vote, installed.clone())));
@@ -179,7 +181,8 @@ impl SnapshotReceiver {
     ) -> Result<SnapshotDraft, Unfilled> {
         let (Offer { sender, bytes, .. }, mut reported_at) = (attempt.offer, None);
         if draft.is_none() {
-            *draft = Some(self.begin(sender, bytes).await.map_err(Unfilled::File)?);
+            self.expect_space(bytes, 0).map_err(Unfilled::File)?;
+            *draft = Some(self.inbox.begin(sender).await.map_err(Unfilled::File)?);
         }
         loop {
             let (stored, now) = (draft.as_ref().map_or_default(SnapshotDraft::bytes), clock::now());
@@ -205,17 +208,24 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Creates the temporary file, unless the snapshot would fill the disk: the next write to the
-    /// log would then end the instance.
-    async fn begin(&self, sender: InstanceId, bytes: u64) -> io::Result<SnapshotDraft> {
-        // Zero means that the disk has not been measured yet.
-        let free = u64::try_from(self.metrics.disk_free.get()).ok().filter(|free| *free > 0);
-        if let Some(free) = free.filter(|free| *free < bytes) {
-            let why = format!("only {} are free", megabytes(free));
+    /// Fails if a snapshot of `bytes`, of which the disk holds `stored` already, would fill the
+    /// disk: the next write to the log or the image would then end the instance.
+    fn expect_space(&self, bytes: u64, stored: u64) -> io::Result<()> {
+        // The size is zero if the disk has not been measured yet, or reports none.
+        let is_known = self.metrics.disk_size.get() > 0;
+        let free = u64::try_from(self.metrics.disk_free.get()).unwrap_or_default();
+        let needed = SnapshotInbox::space_needed(bytes) - stored;
+        if is_known && free < needed {
+            let (free, needed) = (megabytes(free), megabytes(needed));
+            let why = format!("only {free} are free, and installing it needs {needed}");
             return Err(io::Error::new(io::ErrorKind::StorageFull, why));
         }
-        self.inbox.begin(sender).await
+        Ok(())
     }
+}
+
+fn unstorable(error: &io::Error) -> Response {
+    Response::Failed(format!("its disk cannot store it ({error})"))
 }
 
 impl Attempt {

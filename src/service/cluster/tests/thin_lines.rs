@@ -119,7 +119,10 @@ async fn a_leader_on_a_thin_line_gives_way_to_voters_on_a_fast_line() {
 }
 
 /// Returns an instance whose log begins after a snapshot of about a megabyte, and a new learner.
-async fn learner_that_needs_a_snapshot(wires: &Wires, free: i64) -> (Instance, Instance, f64) {
+async fn learner_that_needs_a_snapshot(
+    wires: &Wires,
+    free: Option<i64>,
+) -> (Instance, Instance, f64) {
     let bounds = LogBounds { snapshot_after_entries: 40, entries_kept: 2 };
     let one = Instance::start(wires, Given { bounds, ..Given::alone(1) }).await;
     until("it serves", || one.serves()).await;
@@ -127,7 +130,10 @@ async fn learner_that_needs_a_snapshot(wires: &Wires, free: i64) -> (Instance, I
     let bytes = one.backup().await.unwrap().bytes();
     seconds(3.0).await;
     let two = Instance::start(wires, Given::with(2, &[1])).await;
-    two.metrics.disk_free.set(free);
+    if let Some(free) = free {
+        two.metrics.disk_size.set(1 << 30);
+        two.metrics.disk_free.set(free);
+    }
     one.change(Change::Add { instance: two.id, member: Member::at(address(2)) }).await.unwrap();
     (one, two, bytes as f64)
 }
@@ -138,7 +144,7 @@ async fn a_snapshot_resumes_after_outages_and_its_progress_is_shown() {
     runtime::follow_seed(93);
     let wires = Wires::default();
     let carried = wires.set_rate(&[2], THIN);
-    let (one, two, bytes) = learner_that_needs_a_snapshot(&wires, 0).await;
+    let (one, two, bytes) = learner_that_needs_a_snapshot(&wires, None).await;
     let mut share = 0.0;
     for _ in 0..3 {
         seconds(4.0).await;
@@ -172,16 +178,37 @@ async fn a_snapshot_that_does_not_fit_is_refused_with_the_cause_and_retried_late
     runtime::follow_seed(94);
     let wires = Wires::default();
     let carried = wires.set_rate(&[2], 10_000_000);
-    let (one, two, bytes) = learner_that_needs_a_snapshot(&wires, 500_000).await;
+    let (one, two, bytes) = learner_that_needs_a_snapshot(&wires, Some(500_000)).await;
     seconds(100.0).await;
     let cause = ["cannot receive a snapshot of 1.", "its disk", "only 0.5 MB are free"];
     assert_says(&promote(&one, 2).await.unwrap_err().to_string(), &cause);
     assert_says(&one.warnings().concat(), &cause);
     assert_says(&two.incoming_snapshot().unwrap(), &cause);
     assert!((carried.load(Ordering::Relaxed) as f64) < bytes / 5.0, "the file was sent in vain");
-    two.metrics.disk_free.set(5_000_000);
+    // The file would fit, but not the image beside it.
+    two.metrics.disk_free.set(2_500_000);
+    seconds(40.0).await;
+    assert_says(&two.incoming_snapshot().unwrap(), &["only 2.5 MB are free, and installing it"]);
+    assert!((carried.load(Ordering::Relaxed) as f64) < bytes / 5.0, "the file was sent in vain");
+    two.metrics.disk_free.set(20_000_000);
     until("it serves", || two.serves()).await;
-    assert_eq!((one.warnings(), two.incoming_snapshot()), (Vec::new(), None));
+    assert_eq!(two.incoming_snapshot(), None);
+    until("the leader sees that it has caught up", || one.warnings().is_empty()).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn a_snapshot_is_not_installed_if_the_disk_has_filled_up_during_the_transfer() {
+    runtime::follow_seed(97);
+    let wires = Wires::default();
+    wires.set_rate(&[2], THIN);
+    let (_one, two, _) = learner_that_needs_a_snapshot(&wires, Some(20_000_000)).await;
+    seconds(4.0).await;
+    assert_says(&two.incoming_snapshot().unwrap(), &["it is receiving a snapshot: "]);
+    two.metrics.disk_free.set(0);
+    seconds(60.0).await;
+    assert_says(&two.incoming_snapshot().unwrap(), &["only 0.0 MB are free"]);
+    assert_eq!(two.view().installed(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,6 +26,13 @@ use crate::{
 /// The remedy for a snapshot that arrives corrupt.
 pub(in crate::storage) const SENT_AGAIN: &str = "it was discarded; the sender will retry";
 
+/// The space for a new image, as a multiple of its snapshot. An image usually takes 1.7 to 2.6
+/// times as much, because sled rewrites its pages as they grow. Small, scattered records take more.
+const IMAGE_FACTOR: u64 = 4;
+
+/// The space for sled's first segments, and for the log to continue.
+const RESERVE_BYTES: u64 = 8 << 20;
+
 /// Receives the snapshots of other instances.
 #[derive(Clone, Debug)]
 pub struct SnapshotInbox {
@@ -46,6 +53,12 @@ impl SnapshotInbox {
     /// Returns the directory of snapshots.
     pub(in crate::storage) fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    /// Returns the disk space that installing a snapshot of this size takes: for its file, for the
+    /// image that sled builds from it, and for the entries that follow.
+    pub(crate) fn space_needed(bytes: u64) -> u64 {
+        bytes * (1 + IMAGE_FACTOR) + RESERVE_BYTES
     }
 
     /// Creates a temporary file for a snapshot from `peer`. The file is in the snapshot directory,

@@ -4,6 +4,7 @@
 use std::{assert_matches, io};
 
 use super::*;
+use crate::registry::Registry;
 use crate::storage::{
     BackupFault, ClusterId,
     error::Unusable,
@@ -239,4 +240,31 @@ fn a_prepared_snapshot_is_published_durably_unless_a_newer_one_exists() {
     assert!(snapshots.take_prepared().is_none());
     let disk = disk.after_power_cut(Survives::Nothing, &mut TestRng::from_seed(1));
     assert_eq!(survey(&disk).unwrap().meta(), published.meta());
+}
+
+/// Each row has the size of a record, and the distance between serials. With 16, each page of the
+/// image holds one record.
+#[tokio::test]
+#[ignore = "slow"]
+async fn a_snapshot_and_its_image_fit_into_the_space_that_the_inbox_requires() {
+    for (bytes, step) in [(200, 16), (16_000, 1)] {
+        let (_temp, dir) = new_dir();
+        let mut restored = restore(&dir, LogEnds::default()).unwrap();
+        let mut dataset = restored.registry.dataset().clone();
+        let count = (4 << 20) / bytes;
+        let peer = |id| Peer { id: PeerId(id as u32), ..peer(bytes, Timestamp(1)) };
+        let records = (0..count as u64).map(|id| (Serial(id * step), Record::Peer(peer(id))));
+        dataset.records = records.collect();
+        dataset.meta.next_serial = Serial(count as u64 * step);
+        restored.at.last_log_id = Some(log_id(1));
+        let snapshot = restored.snapshots.write(&restored.at, &dataset).unwrap().bytes();
+        restored.registry = Registry::from_dataset(dataset).unwrap();
+        let mut writing = Writing::begin(&dir, restored, image::Options::default());
+        assert!(writing.progress.reaches(1).await);
+        let image = fs::metadata(dir.registry_dir().join("db")).unwrap().len();
+        let reserve = SnapshotInbox::space_needed(0);
+        let allowed = SnapshotInbox::space_needed(snapshot) - reserve;
+        assert!(snapshot + image <= allowed, "{bytes}: {snapshot} + {image}");
+        writing.end().await;
+    }
 }
