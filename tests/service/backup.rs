@@ -138,6 +138,52 @@ fn invalid_backup_and_restore_commands_are_refused() {
     drop(Service::start(&new, &[]));
 }
 
+#[test]
+fn a_backup_is_restored_from_a_pipe() {
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    for backup in ["v0.2.0/chain.backup", "rules-2/chain.backup"].map(|it| fixtures.join(it)) {
+        let room = TempDir::new().unwrap();
+        let pipe = |source: &str| {
+            let script = format!("{source} | \"$0\" restore /dev/stdin --data-dir new");
+            let mut shell = Command::new("/bin/sh");
+            shell.args(["-c", &script, env!("CARGO_BIN_EXE_EMNetChain")]).arg(&backup);
+            shell.current_dir(&room).finish()
+        };
+        refused(&pipe("head -c 100 \"$1\""), 78, &["it is cut short"]);
+        // The first read ends within the number of the format.
+        let piped = done(&pipe("{ head -c 9 \"$1\"; sleep 0.2; tail -c +10 \"$1\"; }"));
+        let direct = done(&run("restore", &backup, &room.path().join("direct"), &[]));
+        assert_eq!(piped.split_once(", ").unwrap().1, direct.split_once(", ").unwrap().1);
+        assert_eq!(done(&check(&room.path().join("new"))).matches("whole").count(), 2);
+    }
+}
+
+fn check(dir: &Path) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+    command.args(["check", "--data-dir"]).arg(dir).env_clear().finish()
+}
+
+/// After a snapshot's installation, as after a restore, the image is written anew.
+#[test]
+fn an_image_that_a_kill_left_unfinished_passes_the_check() {
+    let backup = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rules-2/chain.backup");
+    let room = TempDir::new().unwrap();
+    let new = room.path().join("new");
+    done(&run("restore", &backup, &new, &[]));
+    drop(sled::open(new.join("registry")).unwrap());
+    assert!(done(&check(&new)).contains("nothing is lost"));
+
+    let snapshot = names(&new.join("snapshot")).remove(0);
+    let whole = fs::read(&snapshot).unwrap();
+    fs::remove_file(&snapshot).unwrap();
+    let lost = check(&new);
+    assert_eq!(lost.status.code(), Some(78), "{lost:?}");
+    assert!(!String::from_utf8_lossy(&lost.stdout).contains("nothing is lost"), "{lost:?}");
+
+    fs::write(&snapshot, whole).unwrap();
+    Service::start(&new, &[]).wait_ready();
+}
+
 /// Starts a command that copies the image of a data directory into `scratch`. The copy blocks
 /// forever, because one of the files is a FIFO without a writer.
 fn hanging(words: &[&str], dir: &Path, scratch: &Path) -> Child {

@@ -11,6 +11,7 @@ mod cli;
 mod commands;
 mod doctor;
 mod durability;
+mod huge_files;
 #[cfg(feature = "extra-tests")]
 mod misbehaving_clients;
 mod operator;
@@ -24,6 +25,7 @@ mod relay;
 mod saved_files;
 #[cfg(feature = "extra-tests")]
 mod service_bench;
+mod streams;
 mod transfer;
 mod two_chains;
 mod views;

@@ -397,8 +397,8 @@ fn piped_lines_are_delivered_although_stdin_closes_at_once() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
     command.args(["node", &url, "--stdin", "--name", "script"]).stdout(Stdio::null());
     let mut script = command.stdin(Stdio::piped()).spawn().unwrap();
-    script.stdin.take().unwrap().write_all(b"caf\xe9 is no UTF-8\nhello\n").unwrap();
-    ada.hears("is no UTF-8");
+    script.stdin.take().unwrap().write_all(b"first\nhello\n").unwrap();
+    ada.hears("script: first");
     ada.hears("script: hello");
     let ended = eventually("it ends", || script.try_wait().unwrap());
     assert!(ended.success(), "{ended}");

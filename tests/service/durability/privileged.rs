@@ -88,6 +88,17 @@ fn a_backup_without_enough_free_space_is_refused_and_the_service_serves_on() {
 }
 
 #[test]
+#[ignore = "needs root"]
+fn an_instance_on_a_file_system_that_reports_no_size_is_backed_up() {
+    require(&["unshare", "nsenter", "mount"]);
+    let (mount, dir) = (Mount::new("mount -t ramfs none \"$0\""), TempDir::new().unwrap());
+    let service = start_through(&mount.wrapper(&[]), &mount.data()).unwrap();
+    service.wait_ready();
+    let (code, said) = operator::run(&service, &["backup", path(&dir.path().join("it.backup"))]);
+    assert_eq!(code, 0, "{said}");
+}
+
+#[test]
 #[ignore = "needs root, strace"]
 fn a_failed_write_or_sync_stops_the_service_and_loses_no_acknowledged_data() {
     require(&["strace"]);

@@ -410,6 +410,17 @@ fn a_partial_file_on_a_small_disk_is_resumed_or_deleted_to_free_space() {
 }
 
 #[test]
+#[ignore = "needs root, unshare, nsenter"]
+fn a_file_arrives_on_a_file_system_that_reports_no_size() {
+    require(&["unshare", "nsenter"]);
+    let (scene, disk) = (Scene::new(), Mount::new("mount -t ramfs ramfs \"$0\""));
+    let receiver = scene.start_on(&disk, &format!("receive {} --once", disk.data().display()));
+    scene.start("send abc").exits(0, &[]);
+    receiver.exits(0, &[]);
+    disk.run("test \"$(cat \"$0/data/abc\")\" = abc");
+}
+
+#[test]
 fn a_symlink_or_hard_link_at_the_path_of_a_partial_file_is_not_written_through() {
     let scene = Scene::new();
     let _receivers = ["soft", "hard"].map(|dir| scene.receiver(dir));

@@ -325,7 +325,7 @@ fn config() -> Arc<Config> {
 
 #[tokio::test]
 async fn the_timeout_for_sent_bytes_leaves_time_for_three_keepalives() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let stream = tokio::net::TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     super::set_options(&stream).unwrap();
     let times = crate::platform::sockets::times_of(&socket2::SockRef::from(&stream)).unwrap();
