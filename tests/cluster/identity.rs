@@ -8,7 +8,7 @@ use crate::{
     replicas::{Cluster, chain_through, member_list},
     support::{
         Member, Service, eventually, free_address,
-        operator::{operate, read_status},
+        operator::{done, operate, read_status},
     },
 };
 
@@ -65,6 +65,23 @@ fn differing_initial_member_lists_are_reported() {
     let first = start(1, &member_list(&[one, two]));
     let _second = start(2, &member_list(&[one, two, cluster.raft(3)]));
     wait_until_it_says(&first, &["a different --initial-cluster", &two.to_string()]);
+}
+
+#[test]
+fn an_instance_that_lacks_the_id_of_a_growing_cluster_is_told_to_set_it() {
+    let cluster = Cluster::new(&[]);
+    let [one, two] = [1, 2].map(|id| cluster.raft(id));
+    let first = start_with(&cluster, 1, &member_list(&[one]));
+    first.wait_ready();
+    done(&first, &["add", &format!("2={two}")]);
+    let list = member_list(&[one, two]);
+    let second = start_with(&cluster, 2, &list);
+    wait_until_it_says(&second, &["another cluster id", "set cluster_id"]);
+    drop(second);
+    let (id, raft) = (read_status(&first, "/status")["cluster"].take(), two.to_string());
+    let flags = ["--node-id", "2", "--raft-addr", &raft, "--initial-cluster", &list];
+    let flags = [&flags[..], &["--cluster-id", id.as_str().unwrap()]].concat();
+    Service::start(&cluster.data_dir(2), &flags).wait_ready();
 }
 
 /// Starts an instance in its usual data directory, with `list` as its `--initial-cluster`.

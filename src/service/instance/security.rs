@@ -40,9 +40,10 @@ pub(super) fn load(
             return exit::on_usage_error(&error);
         }
         log::error!(
-            "{error}; if the cluster is new, as after a restore, create its certificates with \
-             `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`. To keep the \
-             data of a single server, follow 'From one server to a cluster' \
+            "{error}; to join an existing cluster, set cluster_id to the id that its certificates \
+             were made for. If the cluster is new, as after a restore, create its certificates \
+             with `EMNetChain cluster certs DIR --cluster-id {} --initial-cluster MEMBERS`. To \
+             keep the data of a single server, follow 'From one server to a cluster' \
              (deploy/one-to-cluster.md)",
             me.cluster
         );

@@ -121,7 +121,9 @@ impl PeerRefusal {
     pub fn words(self) -> &'static str {
         match self {
             Self::Cluster => {
-                "it belongs to another cluster, or was started with another --initial-cluster"
+                "it has another cluster id: to join an existing cluster, set cluster_id to the id \
+                 that `EMNetChain cluster status` shows there; to found one, give all instances \
+                 the same initial_cluster"
             }
             Self::Crowded => "too many connections are open",
             Self::History => "it has another history under the same cluster id",
