@@ -62,6 +62,11 @@ impl NodeOptions {
         secret: String,
         seed: KeySeed,
     ) -> Result<NodeIdentity, JoinFailed> {
+        // Escaping only makes a text longer, so this refuses a huge text before it is copied.
+        let length = self.name.len() + self.data.len() + trim(&self.token).len();
+        if length > CREDENTIALS_BYTES_MAX {
+            return Err(JoinFailed::TooMuch(length));
+        }
         let credentials = Credentials {
             secret,
             chain: chain.to_owned(),

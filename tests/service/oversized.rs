@@ -163,3 +163,89 @@ fn a_key_token_or_certificate_file_over_16_mib_is_refused() {
         assert!(error.contains("larger than 16 MiB"), "{line}: {error}");
     }
 }
+
+/// Runs the program with a file `input`, and expects a short refusal that names the cause. The
+/// system ends the program after a second of CPU time, or once it has 128 MiB of data.
+#[track_caller]
+fn assert_refused_cheaply(line: &str, input: &str, variables: usize, cause: &str) {
+    let dir = TempDir::new().unwrap();
+    write_token(&dir.path().join("input"), input);
+    let made = self_signed(["localhost".to_owned()]);
+    write_token(&dir.path().join("cert"), &made.cert.pem());
+    write_token(&dir.path().join("key"), &made.signing_key.serialize_pem());
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", r#"ulimit -t 1 && ulimit -d 131072 && exec "$@""#, "sh"]);
+    command.arg(env!("CARGO_BIN_EXE_EMNetChain")).args(line.split(' ')).env_clear();
+    command.envs((0..variables).map(|number| (format!("EMNETCHAIN_SETTING_{number}"), "1")));
+    let output = command.current_dir(&dir).finish();
+    let error = String::from_utf8(output.stderr).unwrap();
+    let is_refused = output.status.code() == Some(2) && error.contains(cause);
+    assert!(
+        is_refused && error.len() < 8000,
+        "{line}, {input:.40}: {} {error:.400}",
+        output.status
+    );
+}
+
+fn numbered(count: u32, line: impl Fn(u32) -> String) -> String {
+    (1..=count).map(line).collect()
+}
+
+#[test]
+fn a_key_file_past_its_limits_is_refused_cheaply() {
+    let public = include_str!("../fixtures/tokens/rsa.pem");
+    for (keys, cause) in [
+        (numbered(30_000, |it| format!("{it:043}=\n")), "line 9: the file may have 8 keys"),
+        (public.repeat(30_000), "the file may have 8 keys"),
+        ("k".repeat(15 << 20), "line 1: a key may have 16384 bytes"),
+        ("-----BEGIN PUBLIC KEY-----\n".to_owned() + &"AAAA\n".repeat(3 << 20), "16384 bytes"),
+    ] {
+        assert_refused_cheaply("token red ada --access-keys-file input", &keys, 0, cause);
+    }
+}
+
+#[test]
+fn a_configuration_past_its_limits_is_refused_cheaply() {
+    let (unknown, many) = (numbered(50_000, |it| format!("setting_{it} = 1\n")), "too many errors");
+    let address = |number| std::net::Ipv4Addr::from_bits(127 << 24 | number);
+    let list = |key, item: &dyn Fn(u32) -> String| format!("{key} = '{}'", numbered(40_000, item));
+    for (text, cause) in [
+        (unknown.clone(), ":1: unknown key setting_1"),
+        (format!("[section]\n{unknown}"), "unknown key section"),
+        ("not TOML\n".repeat(100_000), many),
+        ("node_id = 1\n".repeat(80_000), many),
+        (format!("a = \"{}\"", "\\q".repeat(500_000)), many),
+        (format!("udp_addr = [{}]", "'',".repeat(300_000)), "1000 items"),
+        (list("initial_cluster", &|it| format!("{it}={}:1,", address(it))), "1000 items"),
+        (list("chain_addr", &|it| format!("{},", address(it))), "1000 items"),
+        (list("log_level", &|it| format!("m{it}=info,")), "1000 items"),
+        (list("web_origins", &|it| format!("https://a{it}.test,")), "10000 items"),
+    ] {
+        assert_refused_cheaply("config check --config input", &text, 0, cause);
+    }
+    assert_refused_cheaply("config check", "", 10_000, many);
+}
+
+#[test]
+fn a_token_or_certificate_past_its_limits_is_refused_cheaply() {
+    // Each command must fail before it connects, so this listener never has to answer.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (at, token) = (listener.local_addr().unwrap(), "k".repeat(15 << 20));
+    for (line, cause) in [
+        ("config check --admin-token-file input", "4096 at most"),
+        (&format!("cluster status --http-addr {at} --admin-token-file input"), "8192 bytes"),
+        (&format!("node emnet://{at} --access-token-file input"), "may have 8192"),
+        (&format!("node emnet://{at} --secret-file input"), "64 characters of a secret"),
+    ] {
+        assert_refused_cheaply(line, &token, 0, cause);
+    }
+    let check = "config check --chain-addr 127.0.0.1:1 --dis-addr 127.0.0.1:2";
+    for (line, label) in [
+        (format!("{check} --client-tls-cert input --client-tls-key key"), "CERTIFICATE"),
+        (format!("{check} --client-tls-cert cert --client-tls-key input"), "PRIVATE KEY"),
+        (format!("node emnets://{at} --ca input"), "CERTIFICATE"),
+    ] {
+        let block = format!("-----BEGIN {label}-----\n{token}\n-----END {label}-----\n");
+        assert_refused_cheaply(&line, &block, 0, "block at line 1 is larger than 1 MiB");
+    }
+}

@@ -8,6 +8,7 @@ use std::{
 
 use super::{key_file, private_file};
 use crate::{
+    base::limits::SECRET_CHARACTERS,
     client::{
         JoinFailed,
         options::{NodeIdentity, NodeOptions, random_bytes},
@@ -52,7 +53,13 @@ fn load_or_store_secret(path: &Path, new: &str, has_keys: bool) -> io::Result<St
 }
 
 fn read_secret(path: &Path) -> io::Result<String> {
-    Ok(read_text(path)?.trim().to_owned())
+    let (text, most) = (read_text(path)?, *SECRET_CHARACTERS.end());
+    if text.trim().len() > most {
+        let why =
+            format!("it holds more than the {most} characters of a secret; name another file");
+        return Err(io::Error::new(ErrorKind::InvalidData, why));
+    }
+    Ok(text.trim().to_owned())
 }
 
 /// Stores the secret in an empty file, with a single write. The file is not replaced, because it

@@ -12,6 +12,9 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, pem::PemObject as _};
 /// authorities has less than one.
 pub const FILE_MIB_MAX: u64 = 16;
 
+/// The longest block of a PEM file, in MiB. TLS cannot send a certificate of a tenth of this size.
+const PEM_BLOCK_MIB_MAX: usize = 1;
+
 /// Reads a file with keys or a token; see [`read_text_from`].
 pub fn read_text(path: &Path) -> io::Result<String> {
     read_text_from(File::open(path)?, FILE_MIB_MAX)
@@ -23,6 +26,9 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 pub fn read_text_from(source: impl Read, mib_max: u64) -> io::Result<String> {
     let text = decode(source, mib_max)?;
     // UTF-16 that was appended to a file of UTF-8 is well-formed, but full of zeros.
+    if !text.contains('\0') && !text.contains(char::REPLACEMENT_CHARACTER) {
+        return Ok(text);
+    }
     let is_malformed = |line: &str| {
         line.contains('\0')
             || line.contains(char::REPLACEMENT_CHARACTER) && !line.trim_start().starts_with('#')
@@ -38,7 +44,24 @@ pub fn read_text_from(source: impl Read, mib_max: u64) -> io::Result<String> {
 /// Reads a PEM file, whose lines may be indented. Any bytes may stand between its blocks (RFC 7468,
 /// 2), and the PEM parser rejects malformed text within them.
 pub fn read_pem(source: impl Read) -> io::Result<String> {
-    Ok(Vec::from_iter(decode(source, FILE_MIB_MAX)?.lines().map(str::trim)).join("\n"))
+    let (mut text, mut block) = (String::new(), None);
+    for (line, number) in decode(source, FILE_MIB_MAX)?.lines().map(str::trim).zip(1..) {
+        if line.starts_with("-----BEGIN ") {
+            block = Some((number, text.len()));
+        }
+        if let Some((first, start)) = block
+            && text.len() - start + line.len() > PEM_BLOCK_MIB_MAX << 20
+        {
+            let why =
+                format!("the PEM block at line {first} is larger than {PEM_BLOCK_MIB_MAX} MiB");
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, why));
+        }
+        if line.starts_with("-----END ") {
+            block = None;
+        }
+        text.extend([line, "\n"]);
+    }
+    Ok(text)
 }
 
 fn decode(source: impl Read, mib_max: u64) -> io::Result<String> {
@@ -56,7 +79,9 @@ fn decode(source: impl Read, mib_max: u64) -> io::Result<String> {
 pub fn read_pem_certificates(path: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
     let text = read_pem(File::open(path)?)?;
     let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let certificates = read.map_err(|error| io::Error::other(format!("not PEM: {error}")))?;
+    let certificates = read.map_err(|error| {
+        io::Error::other(format!("not PEM: {error:.200}", error = error.to_string()))
+    })?;
     if certificates.is_empty() {
         return Err(io::Error::other("there is no certificate in it"));
     }

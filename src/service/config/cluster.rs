@@ -3,7 +3,9 @@
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr};
 
-use super::{Config, ConfigError, Origin, Setting, ValueError, raw::RawConfig};
+use super::{
+    Config, ConfigError, Origin, Setting, ValueError, raw::RawConfig, value::LIST_ITEMS_MAX,
+};
 use crate::{
     base::ids::InstanceId,
     cluster::{
@@ -34,7 +36,7 @@ impl fmt::Display for InitialCluster {
 
 impl Setting for InitialCluster {
     const PLACEHOLDER: &'static str = "MEMBERS";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {

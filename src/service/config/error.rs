@@ -5,6 +5,9 @@ use std::{fmt, io, net::SocketAddr, path::PathBuf};
 use super::{Key, Origin, Preset};
 use crate::{base::sanitise::shorten, platform::remedy, storage::ErrorSource};
 
+/// The most errors that are reported for the file's syntax and keys, and for unknown variables.
+pub(super) const REPORTED_MAX: usize = 20;
+
 /// A value that cannot be parsed. The message gives the expected form.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -63,6 +66,9 @@ pub enum ConfigError {
         /// The first listener's address. It is the same, or one of the two is a wildcard.
         taken: SocketAddr,
     },
+    /// Checking has stopped, because of the number of errors so far.
+    #[error("too many errors, so the rest is not checked; correct these first")]
+    TooMany,
     /// The configuration file has a key that does not exist.
     #[error("{}:{line}: unknown key {name}{hint}", path.display())]
     UnknownKey {
@@ -121,8 +127,10 @@ pub struct ConfigErrors(pub Vec<ConfigError>);
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let lines =
-            self.0.iter().map(|error| shorten(&error.to_string()).into_owned() + &advice(error));
+        // Later errors may only be due to what was not read.
+        let last = self.0.iter().position(|error| matches!(error, ConfigError::TooMany));
+        let errors = self.0.iter().take(last.map_or(usize::MAX, |last| last + 1));
+        let lines = errors.map(|error| shorten(&error.to_string()).into_owned() + &advice(error));
         f.write_str(&Vec::from_iter(lines).join("\n"))
     }
 }

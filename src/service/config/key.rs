@@ -1,6 +1,6 @@
 //! The properties of a configuration key, and the macro that declares the keys.
 
-use super::Config;
+use super::{Config, ValueError};
 
 /// The value of a key that is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,8 +41,8 @@ pub struct Key {
     pub placeholder: &'static str,
     /// Whether the flag without a value means `true`.
     pub is_switch: bool,
-    /// Whether the flag may be repeated to give several values.
-    pub is_list: bool,
+    /// The most items, if its value is a list.
+    pub(super) items_max: Option<usize>,
     /// Whether a running instance reloads it on SIGHUP.
     pub is_live: bool,
     /// Its value when it is not given.
@@ -76,6 +76,19 @@ impl Key {
     pub fn meaning(&self) -> impl Iterator<Item = &'static str> {
         let live = self.is_live.then_some("Reloaded on SIGHUP.");
         self.help.lines().map(str::trim).chain(live)
+    }
+
+    /// Returns whether the flag may be repeated to give several values.
+    pub fn is_list(&self) -> bool {
+        self.items_max.is_some()
+    }
+
+    /// Checks that a list is within its limit, without reading past that limit.
+    pub(super) fn check_items(&self, mut items: impl Iterator) -> Result<(), ValueError> {
+        match self.items_max.filter(|most| items.nth(*most).is_some()) {
+            Some(most) => Err(ValueError(format!("the list may have {most} items at most"))),
+            None => Ok(()),
+        }
     }
 
     /// Returns its flag, without the dashes.
@@ -145,7 +158,7 @@ macro_rules! settings {
                 help: concat!($($help, "\n"),+),
                 placeholder: <$type as Setting>::PLACEHOLDER,
                 is_switch: <$type as Setting>::IS_SWITCH,
-                is_list: <$type as Setting>::IS_LIST,
+                items_max: <$type as Setting>::ITEMS_MAX,
                 is_live: !stringify!($($live)?).is_empty(),
                 preset: Preset::$preset($text),
                 extras: KeyExtras { $($extra: Some($value),)* ..KeyExtras::NONE },

@@ -11,6 +11,7 @@
 mod cluster;
 mod dev;
 mod error;
+mod file;
 #[cfg(test)]
 mod fuzz;
 mod key;

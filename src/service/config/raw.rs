@@ -1,33 +1,23 @@
 //! The configuration before parsing: the text and origin of each value, and the errors found so
-//! far. Also reads the TOML file, and checks listen addresses and referenced files.
+//! far. Also checks listen addresses and referenced files.
 
 use std::{
     collections::BTreeMap,
     ffi::OsString,
-    fs, io,
+    fs,
     net::{IpAddr, SocketAddr},
     path::Path,
-    sync::OnceLock,
 };
 
-use toml::de::{DeTable, DeValue};
-
 use super::{
-    Config, ConfigError, Key, Origin, Preset, Setting, ValueError, key,
+    Config, ConfigError, Key, Origin, Preset, Setting, ValueError, file, key,
     key::{ListenerProtocol, PathContent},
-    near,
     spelling::canonical,
 };
 use crate::{
-    platform::{
-        secrets::read_token,
-        text::{read_pem, read_text_from},
-    },
+    platform::{secrets::read_token, text::read_pem},
     server::AccessKeys,
 };
-
-/// The largest configuration file, in MiB: a hundred times the size of the generated file.
-const FILE_MIB_MAX: u64 = 1;
 
 /// Returns whether two listen addresses conflict. A wildcard covers every address of its family,
 /// and the IPv6 wildcard covers IPv4 too.
@@ -73,7 +63,7 @@ impl RawConfig {
                 return None;
             }
         };
-        match parse(text.trim()) {
+        match key.check_items(text.split(',')).and_then(|()| parse(text.trim())) {
             Ok(value) => Some(value),
             Err(why) => {
                 self.errors.push(ConfigError::BadValue { place, why: why.into() });
@@ -137,7 +127,9 @@ impl RawConfig {
 
     /// Returns the addresses of a listener, with their origin.
     fn addresses(&self, name: &str) -> impl Iterator<Item = (SocketAddr, Origin)> {
-        self.values.get(name).into_iter().flat_map(|(place, text)| {
+        let list = self.values.get(name);
+        let list = list.filter(|(place, text)| place.key().check_items(text.split(',')).is_ok());
+        list.into_iter().flat_map(|(place, text)| {
             // An address may be followed by `=CHAIN`.
             let addresses = text.split(',').filter_map(|text| text.split('=').next());
             let addresses = addresses.filter_map(|text| SocketAddr::parse(text.trim()).ok());
@@ -186,7 +178,7 @@ impl RawConfig {
     }
 
     pub(super) fn add_file(&mut self, path: &Path) {
-        let text = match read_config(path) {
+        let text = match file::read(path) {
             Ok(text) => text,
             Err(source) => {
                 return self.errors.push(ConfigError::Unreadable { path: path.to_owned(), source });
@@ -197,83 +189,8 @@ impl RawConfig {
 
     /// Adds the values in `text`, the contents of the file at `path`.
     pub(super) fn add_text(&mut self, path: &Path, text: &str) {
-        let line_at = |offset: usize| 1 + text[..offset].matches('\n').count();
-        let (table, errors) = DeTable::parse_recoverable(text);
-        for error in errors {
-            let line = error.span().map_or(1, |span| line_at(span.start.min(text.len())));
-            let why = match text.lines().nth(line - 1).and_then(lookalike) {
-                Some(found) => format!("{}; the line has {found}", error.message()),
-                None => error.message().to_owned(),
-            };
-            self.errors.push(ConfigError::NotToml { path: path.to_owned(), line, why });
-        }
-        for (name, value) in table.get_ref() {
-            let line = line_at(name.span().start);
-            let Some(key) = Config::key(name.get_ref()) else {
-                let hint = near(name.get_ref(), Config::KEYS.iter().map(|key| key.name));
-                let (path, name) = (path.to_owned(), name.get_ref().to_string());
-                self.errors.push(ConfigError::UnknownKey { path, line, name, hint });
-                continue;
-            };
-            let place = Origin::File { path: path.to_owned(), line, key };
-            match text_of(key, value.get_ref()) {
-                Ok(text) => self.set(place, text),
-                Err(why) => self.errors.push(ConfigError::BadValue { place, why: why.into() }),
-            }
-        }
-    }
-}
-
-/// Names a character that is invisible or resembles TOML syntax, as in text pasted from the web.
-fn lookalike(line: &str) -> Option<String> {
-    line.chars().find_map(|c| {
-        let name = match c {
-            '\u{a0}' | '\u{202f}' => "a no-break space",
-            '\u{2018}'..='\u{201f}' => "a typographic quote",
-            '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2060}' => "an invisible character",
-            _ if c.is_whitespace() && !c.is_ascii() => "a non-ASCII space",
-            _ => return None,
-        };
-        Some(format!("{name} (U+{:04X})", u32::from(c)))
-    })
-}
-
-/// Reads the file, or standard input for `-`, up to the limit.
-fn read_config(path: &Path) -> io::Result<String> {
-    /// A second read of the input would find it empty, and so reset every key to its default.
-    static STDIN: OnceLock<String> = OnceLock::new();
-    if path != Path::new("-") {
-        return read_text_from(fs::File::open(path)?, FILE_MIB_MAX);
-    }
-    if let Some(text) = STDIN.get() {
-        return Ok(text.clone());
-    }
-    let text = read_text_from(crate::platform::stdio::StandardInput, FILE_MIB_MAX)?;
-    Ok(STDIN.get_or_init(|| text).clone())
-}
-
-/// Returns a TOML value as it would be written in a flag.
-fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, ValueError> {
-    match value {
-        DeValue::String(text) => Ok(text.to_string()),
-        DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().to_owned()),
-        DeValue::Boolean(truth) => Ok(truth.to_string()),
-        DeValue::Array(items) if key.is_list && items.is_empty() => Ok("none".to_owned()),
-        DeValue::Array(items) if key.is_list => {
-            let texts = items.iter().map(|item| {
-                let item = item.get_ref();
-                let wrong = || format!("an item of type {}; write strings", item.type_str());
-                item.as_str().ok_or_else(|| ValueError(wrong()))
-            });
-            Ok(texts.collect::<Result<Vec<_>, _>>()?.join(","))
-        }
-        DeValue::Integer(_)
-        | DeValue::Float(_)
-        | DeValue::Datetime(_)
-        | DeValue::Array(_)
-        | DeValue::Table(_) => Err(ValueError(format!(
-            "a value of type {}; write a string, a whole number, true or false",
-            value.type_str()
-        ))),
+        let (values, errors) = file::parse(path, text);
+        self.errors.extend(errors);
+        values.into_iter().for_each(|(place, text)| self.set(place, text));
     }
 }

@@ -7,7 +7,7 @@ use std::{
 
 use super::{
     Setting, ValueError, switch,
-    value::{FormatSetting, choose},
+    value::{FormatSetting, LIST_ITEMS_MAX, choose},
 };
 use crate::relay::{PublicAddress, RelayMode};
 
@@ -25,7 +25,7 @@ impl Setting for RelayMode {
 
 impl Setting for Vec<PublicAddress> {
     const PLACEHOLDER: &'static str = "ADDR";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), None];
 
     fn parse(text: &str) -> Result<Self, ValueError> {

@@ -8,8 +8,8 @@ use std::{
 };
 
 use super::{
-    Config, ConfigError, ConfigErrors, Key, Origin, Setting, key, near, raw::RawConfig, template,
-    warning_about,
+    Config, ConfigError, ConfigErrors, Key, Origin, Setting, error::REPORTED_MAX, key, near,
+    raw::RawConfig, template, warning_about,
 };
 
 /// The flags, environment variables and file that configure an instance. Each read opens the file
@@ -72,12 +72,14 @@ impl Sources {
         config.as_ref().inspect(|it| it.check_certificates(&mut raw));
         let mut errors = raw.errors;
         let known: Vec<String> = Config::KEYS.iter().map(Key::env).collect();
-        for name in variables.filter(|name| name.starts_with("EMNETCHAIN_")) {
-            if name != "EMNETCHAIN_CONFIG" && !known.iter().any(|known| known == name) {
-                let hint = near(name, known.iter().map(String::as_str));
-                errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
-            }
+        let mut unknown = variables
+            .filter(|name| name.starts_with("EMNETCHAIN_") && *name != "EMNETCHAIN_CONFIG")
+            .filter(|name| !known.iter().any(|known| known == name));
+        for name in unknown.by_ref().take(REPORTED_MAX) {
+            let hint = near(name, known.iter().map(String::as_str));
+            errors.push(ConfigError::UnknownVariable { name: name.to_owned(), hint });
         }
+        errors.extend(unknown.next().map(|_| ConfigError::TooMany));
         let warning = config.and_then(|it| warning_about(&it));
         if errors.is_empty() { Ok(warning) } else { Err(ConfigErrors(errors)) }
     }
@@ -259,6 +261,26 @@ mod tests {
         ] {
             let error = from_file(&format!("{ADDRS}{line}")).0.read().unwrap_err().to_string();
             assert!(error.contains(":3:") && error.contains(name), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_long_valid_file_is_read_whole() {
+        let origins =
+            String::from_iter((0..3000).map(|it| format!("  'https://a{it}.example',\n")));
+        let (sources, _file) = from_file(&format!("web_origins = [\n{origins}]\n{ADDRS}"));
+        assert_eq!(sources.read().unwrap().web_origins.len(), 3000);
+    }
+
+    #[test]
+    fn the_first_20_errors_of_a_file_are_reported_and_none_is_invented() {
+        for count in [20, 21, 5000] {
+            let unknown = String::from_iter((1..=count).map(|it| format!("key_{it} = 1\n")));
+            let message = from_file(&(unknown + ADDRS)).0.read().unwrap_err().to_string();
+            let lines = Vec::from_iter(message.lines());
+            assert!(lines[19].ends_with(":20: unknown key key_20"), "{message}");
+            assert_eq!(lines.len(), count.min(21), "{message}");
+            assert_eq!(message.ends_with("correct these first"), count > 20, "{message}");
         }
     }
 

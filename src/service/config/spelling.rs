@@ -27,7 +27,8 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
     if let Some(keyword) = keyword {
         return keyword.to_owned();
     }
-    let Some(port) = key.extras.port else { return text };
+    let is_short = key.check_items(text.split(',')).is_ok();
+    let Some(port) = key.extras.port.filter(|_| is_short) else { return text };
     let portless = if key.extras.listens.is_some() { listen_ip } else { advertised_host };
     let complete = |item: &str| {
         // An address of the chain server may be followed by `=CHAIN`.
@@ -99,7 +100,7 @@ mod tests {
             ("web_proxies", "::1,10.0.0.0/8"),
             ("relay_addresses", "192.0.2.1,udp://192.0.2.1:30478"),
         ];
-        let declared = Config::KEYS.iter().filter(|key| key.is_list).map(|key| key.name);
+        let declared = Config::KEYS.iter().filter(|key| key.is_list()).map(|key| key.name);
         assert_eq!(Vec::from_iter(declared), lists.map(|(key, _)| key));
         for (key, list) in lists {
             assert_same(key, &format!("{:?}", Vec::from_iter(list.split(','))), list);

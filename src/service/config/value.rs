@@ -11,6 +11,10 @@ use crate::{
     wire::AddressPolicy,
 };
 
+/// The most items of most lists. Listeners and members are compared with each other, so the work
+/// grows with the square of their number.
+pub(super) const LIST_ITEMS_MAX: usize = 1000;
+
 /// A type that a configuration key can have.
 pub trait Setting: Sized {
     /// The name of the value in `--help`, such as `ADDR`.
@@ -19,8 +23,8 @@ pub trait Setting: Sized {
     /// Whether the flag may be given without a value, meaning `true`.
     const IS_SWITCH: bool = false;
 
-    /// Whether a value is a list, separated by commas.
-    const IS_LIST: bool = false;
+    /// The most items, if a value is a list, separated by commas.
+    const ITEMS_MAX: Option<usize> = None;
 
     /// The type's own words for on and for off, for which `true`, `no` and the like may stand.
     const ON_OFF: [Option<&'static str>; 2] = [None, None];
@@ -77,7 +81,7 @@ pub struct ChainAddrs(pub Vec<(SocketAddr, ChainName)>);
 
 impl Setting for ChainAddrs {
     const PLACEHOLDER: &'static str = "ADDR";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         let one = |text: &str| {
@@ -120,7 +124,7 @@ pub struct UdpAddrs(pub Option<Vec<SocketAddr>>);
 
 impl Setting for UdpAddrs {
     const PLACEHOLDER: &'static str = "ADDR";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("off")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -134,7 +138,7 @@ pub struct HostPorts(pub Option<Vec<String>>);
 
 impl Setting for HostPorts {
     const PLACEHOLDER: &'static str = "HOST:PORT";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -162,7 +166,7 @@ impl Setting for HttpAddr {
 
 impl Setting for Open {
     const PLACEHOLDER: &'static str = "NAMES";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -211,7 +215,7 @@ pub(super) fn choose<T: Copy>(text: &str, choices: &[(&str, T)]) -> Result<T, Va
 
 impl Setting for LogLevel {
     const PLACEHOLDER: &'static str = "LEVEL";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(LIST_ITEMS_MAX);
 
     fn parse(text: &str) -> Result<Self, ValueError> {
         Self::parse(text).ok_or_else(|| {

@@ -10,9 +10,12 @@ use crate::{
 const URLS_MAX: usize = 8;
 const URL_BYTES_MAX: usize = 200;
 
+/// The most origins, and the most networks of proxies. A large CDN has a few thousand networks.
+const ALLOWED_MAX: usize = 10_000;
+
 impl Setting for Vec<WebOrigin> {
     const PLACEHOLDER: &'static str = "ORIGIN";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(ALLOWED_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -22,7 +25,7 @@ impl Setting for Vec<WebOrigin> {
 
 impl Setting for Vec<IpNetwork> {
     const PLACEHOLDER: &'static str = "NETWORK";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(ALLOWED_MAX);
     const ON_OFF: [Option<&'static str>; 2] = [None, Some("none")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
@@ -32,19 +35,15 @@ impl Setting for Vec<IpNetwork> {
 
 impl Setting for Vec<WebSocketUrl> {
     const PLACEHOLDER: &'static str = "URL";
-    const IS_LIST: bool = true;
+    const ITEMS_MAX: Option<usize> = Some(URLS_MAX);
     // An empty list leaves nothing but the automatic URLs.
     const ON_OFF: [Option<&'static str>; 2] = [Some("auto"), Some("auto")];
 
     fn parse(text: &str) -> Result<Self, ValueError> {
-        let urls = list(text, "auto", |it| match it.len() {
+        list(text, "auto", |it| match it.len() {
             ..=URL_BYTES_MAX => it.parse().map_err(|error| ValueError(format!("{it:?}: {error}"))),
             _ => Err(ValueError(format!("a URL may have {URL_BYTES_MAX} bytes"))),
-        })?;
-        match urls.len() {
-            ..=URLS_MAX => Ok(urls),
-            count => Err(ValueError(format!("these are {count} URLs; at most {URLS_MAX} fit"))),
-        }
+        })
     }
 }
 
