@@ -261,6 +261,8 @@ pub(super) struct ReceiveArgs {
     pub(super) max_size: Option<u64>,
     /// Accept only a sender with this key (`send` prints it); repeatable
     #[arg(long, value_name = "KEY", value_parser = parse::member_key)]
+    // A key is base64url, so it may even begin with two hyphens.
+    #[arg(allow_hyphen_values = true)]
     pub(super) from: Vec<MemberKey>,
 }
 

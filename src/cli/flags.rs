@@ -113,7 +113,7 @@ fn flag(key: &'static Key) -> Arg {
         .value_name(key.placeholder)
         .value_hint(hint)
         .value_parser(value_parser!(OsString))
-        .action(if key.is_list { ArgAction::Append } else { ArgAction::Set });
+        .action(if key.is_list() { ArgAction::Append } else { ArgAction::Set });
     // The released names say "chain" for a room.
     let arg = arg.aliases(key.name.contains("chain").then(|| key.flag().replace("chain", "room")));
     if key.is_switch {
@@ -121,40 +121,6 @@ fn flag(key: &'static Key) -> Arg {
     } else {
         arg
     }
-}
-
-/// Rewrites the command line into the form that clap parses.
-///
-/// `-chain-addr`, the spelling of the original implementation, becomes `--chain-addr`; `-h` stays.
-/// A negative value is attached to its numeric setting, so that it is reported as an invalid value
-/// and not as an unknown flag. So is the value of `--from`, because a key may begin with a dash.
-pub(super) fn normalise(arguments: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
-    let mut result: Vec<OsString> = Vec::new();
-    for argument in arguments {
-        match (argument.to_str().map(str::as_bytes), result.last_mut()) {
-            (Some([b'-', ..]), Some(flag)) if flag == "--from" => {
-                flag.push("=");
-                flag.push(argument);
-            }
-            (Some([b'-', first, _, ..]), _) if first.is_ascii_alphabetic() => {
-                let mut long = OsString::from("-");
-                long.push(argument);
-                result.push(long);
-            }
-            (Some([b'-', b'0'..=b'9', ..]), Some(flag)) if is_numeric_setting(flag) => {
-                flag.push("=");
-                flag.push(argument);
-            }
-            _ => result.push(argument),
-        }
-    }
-    result
-}
-
-fn is_numeric_setting(flag: &OsStr) -> bool {
-    let name = flag.to_str().and_then(|flag| flag.strip_prefix("--"));
-    let mut numeric = Config::KEYS.iter().filter(|key| ["N", "TIME"].contains(&key.placeholder));
-    name.is_some_and(|name| numeric.any(|key| key.flag() == name))
 }
 
 /// Returns the first flag before the subcommand that is a setting or `--config`, without dashes.
@@ -191,29 +157,4 @@ pub(super) fn collect(
         }
     }
     Ok(file)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn normalised(line: &str) -> OsString {
-        normalise(line.split(' ').map(OsString::from)).join(OsStr::new(" "))
-    }
-
-    #[test]
-    fn long_flags_may_have_one_dash() {
-        assert_eq!(
-            normalised("EMNetChain -chain-addr=a --dis-addr -h - -5 x-y"),
-            "EMNetChain --chain-addr=a --dis-addr -h - -5 x-y"
-        );
-    }
-
-    #[test]
-    fn a_negative_value_belongs_to_its_numeric_setting() {
-        assert_eq!(
-            normalised("--abandoned-retention -5 -gather -5s --node-id -1 -2 --data-dir -5"),
-            "--abandoned-retention=-5 --gather=-5s --node-id=-1 -2 --data-dir -5"
-        );
-    }
 }

@@ -62,7 +62,8 @@ pub(super) fn appendix() -> String {
 }
 
 pub(super) const CONFIGURATION: &str = "  \
-  Flags take one dash or two; the value follows a space or `=`.
+  Flags take two dashes, but -chain-addr, -dis-addr and -udp-addr also take one.
+  The value follows a space or `=`. No argument after `--` is a flag.
   Each setting is a flag (--chain-addr), an environment variable
   (EMNETCHAIN_CHAIN_ADDR) and a TOML key (chain_addr), in that order of
   precedence. EMNETCHAIN_CONFIG is the default for --config.
@@ -71,7 +72,8 @@ pub(super) const CONFIGURATION: &str = "  \
   or yes for on, and false or no for off. An IP without a port gets the standard
   port: 8081 (chain), 8080 (repair), 3478 (STUN) or 9180 (HTTP).
   A file with keys, tokens or certificates may have up to 16 MiB, and the
-  configuration file up to 1 MiB.
+  configuration file up to 1 MiB. A PEM block may have 1 MiB. A list may have
+  1,000 items, or 10,000 origins or proxies.
   Without arguments, EMNetChain prompts for the two required addresses.";
 
 const PROCESS: &str = "  \
@@ -371,7 +373,7 @@ mod tests {
     use crate::cli::{args::Cli, manual::subcommands, parse_arguments};
 
     fn help(line: &str) -> String {
-        let error = parse_arguments(line.split(' ').map(Into::into)).unwrap_err();
+        let error = parse_arguments(line.split(' ').map(Into::into).collect()).unwrap_err();
         assert!(!error.use_stderr(), "{error}");
         error.render().to_string()
     }

@@ -15,6 +15,7 @@ mod endpoint;
 mod failure;
 mod flags;
 mod help;
+mod hyphens;
 mod inspect;
 mod join_policy;
 mod joining;
@@ -87,7 +88,11 @@ pub enum Task {
 
 /// Parses the command line of this process, and runs the command unless it is another [`Task`].
 pub fn start() -> Task {
-    match parse_arguments(std::env::args_os()) {
+    let arguments = match hyphens::normalise(&Cli::command(), std::env::args_os()) {
+        Ok(arguments) => arguments,
+        Err(why) => return Task::Nothing(Failure::usage(why).report()),
+    };
+    match parse_arguments(arguments) {
         Ok((cli, matches)) => {
             run(cli, &matches).unwrap_or_else(|failure| Task::Nothing(failure.report()))
         }
@@ -98,10 +103,7 @@ pub fn start() -> Task {
 }
 
 /// Returns the command, and the matches that hold the settings.
-fn parse_arguments(
-    arguments: impl IntoIterator<Item = OsString>,
-) -> Result<(Cli, ArgMatches), clap::Error> {
-    let arguments = flags::normalise(arguments);
+fn parse_arguments(arguments: Vec<OsString>) -> Result<(Cli, ArgMatches), clap::Error> {
     let mut definition = Cli::command();
     // An override would replace `--help` too, so it is set only for `-h`.
     if arguments.iter().any(|argument| argument == "-h") {

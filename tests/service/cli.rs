@@ -11,7 +11,9 @@ use std::{
     time::Duration,
 };
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use emnetchain_service::config::{Config, Preset};
+use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::support::{self, Finish as _, output_of, process::ChildGuard};
@@ -117,7 +119,8 @@ fn read_lines(stdout: impl Read + Send + 'static) -> mpsc::Receiver<String> {
 #[test]
 #[ignore = "needs IPv6"]
 fn a_server_listens_at_an_ipv6_address() {
-    let flags = ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "[::1]:0"];
+    let flags =
+        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "--http-addr", "[::1]:0"];
     let serving = Serving::start(&flags, "", |_| {});
     let [_, _, address] = ["EMNetChain", "EMDisi", "HTTP"].map(|it| serving.banner(it));
     assert!(address.starts_with("[::1]:"), "{address}");
@@ -127,7 +130,7 @@ fn a_server_listens_at_an_ipv6_address() {
 #[test]
 fn the_original_command_line_starts_both_servers() {
     let flags =
-        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr", "127.0.0.1:0"];
+        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "--http-addr", "127.0.0.1:0"];
     let serving = Serving::start(&flags, "", |_| {});
     for server in ["EMNetChain", "EMDisi", "HTTP"] {
         let address = serving.banner(server);
@@ -150,7 +153,7 @@ fn every_spelling_of_a_flag_is_understood() {
             "off",
         ],
         &["--http-addr", "off", "-dis-addr=127.0.0.1:0", "serve", "--chain-addr=127.0.0.1:0"],
-        &["-http-addr=off", "--chain-addr", " 127.0.0.1:0 ", "-dis-addr", "127.0.0.1:0"],
+        &["--http-addr=off", "--chain-addr", " 127.0.0.1:0 ", "-dis-addr", "127.0.0.1:0"],
     ];
     for flags in spellings {
         let serving = Serving::start(flags, "", |_| {});
@@ -240,7 +243,7 @@ fn a_bad_command_line_is_refused_with_one_line() {
     );
     assert_refused(
         &["-chian-addr", "x"],
-        "unknown argument --chian-addr; did you mean --chain-addr?",
+        "unknown argument -chian-addr; did you mean --chain-addr?",
     );
     if !cfg!(feature = "otlp") {
         assert_refused(
@@ -271,7 +274,7 @@ fn startup_fails_if_a_port_stays_in_use() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().map(|address| (taken, address.to_string())).unwrap();
     let ends = |flag: &str, others: &str| {
-        let output = run(&[flag, &taken.1, others, "127.0.0.1:0", "-http-addr", "off"]);
+        let output = run(&[flag, &taken.1, others, "127.0.0.1:0", "--http-addr", "off"]);
         assert_eq!(output.status.code(), Some(71));
         assert_eq!(text(&output.stdout), "", "no banner before all are bound");
         assert!(text(&output.stderr).contains(&format!("-{flag}")), "{output:?}");
@@ -308,7 +311,8 @@ fn the_flags_that_certs_prints_start_an_instance() {
 #[ignore = "slow"]
 fn startup_waits_for_a_missing_local_address_then_fails() {
     let begun = emnetchain_common::base::clock::now();
-    let nowhere = ["-chain-addr", "203.0.113.7:0", "-dis-addr", "127.0.0.1:0", "-http-addr", "off"];
+    let nowhere =
+        ["-chain-addr", "203.0.113.7:0", "-dis-addr", "127.0.0.1:0", "--http-addr", "off"];
     let output = run(&nowhere);
     assert_eq!(output.status.code(), Some(71), "{output:?}");
     assert!(text(&output.stderr).contains("waiting for it"), "{output:?}");
@@ -321,7 +325,7 @@ fn startup_waits_for_a_busy_port_to_be_released() {
     let address = taken.local_addr().unwrap().to_string();
     let home = TempDir::new().unwrap();
     let mut child = program(home.path())
-        .args(["-chain-addr", &address, "-dis-addr", "127.0.0.1:0", "-http-addr", "off"])
+        .args(["-chain-addr", &address, "-dis-addr", "127.0.0.1:0", "--http-addr", "off"])
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
@@ -344,7 +348,7 @@ fn datagrams_are_answered_at_several_addresses() {
     let both = "127.0.0.1:0,127.0.0.2:0";
     for flags in [&["-udp-addr", both][..], &["-udp-addr", "127.0.0.1:0", "-udp-addr=127.0.0.2:0"]]
     {
-        let more = ["-chain-addr", "127.0.0.1:0", "-dis-addr", "127.0.0.1:0", "-http-addr", "off"];
+        let more = ["-chain-addr", "127.0.0.1:0", "-dis-addr", "127.0.0.1:0", "--http-addr", "off"];
         let serving = Serving::start(&[&more, flags].concat(), "", |_| {});
         serving.banner("EMNetChain");
         serving.banner("EMDisi");
@@ -374,7 +378,7 @@ fn chains_are_served_at_several_addresses() {
         &["-chain-addr", "127.0.0.1:0", "-chain-addr=127.0.0.2:0"],
         &["--config", file.to_str().unwrap()],
     ] {
-        let more = ["-dis-addr", "127.0.0.1:0", "-http-addr", "off"];
+        let more = ["-dis-addr", "127.0.0.1:0", "--http-addr", "off"];
         let serving = Serving::start(&[&more, flags].concat(), "", |_| {});
         let both = ["127.0.0.1:", "127.0.0.2:"].map(|host| {
             let address = serving.banner("EMNetChain");
@@ -407,7 +411,7 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let path = home.path().join("emnetchain.toml");
     fs::write(&path, "node_id = 2\nclients_max = 20\npeers_max = 200\n").unwrap();
     let mut program = program(home.path());
-    program.args(["config", "print", "-node-id=4"]).env("EMNETCHAIN_CONFIG", &path);
+    program.args(["config", "print", "--node-id=4"]).env("EMNETCHAIN_CONFIG", &path);
     program.env("EMNETCHAIN_NODE_ID", "3").env("EMNETCHAIN_CLIENTS_MAX", "30");
     let output = program.finish();
     let page = text(&output.stdout);
@@ -493,14 +497,12 @@ fn help_names_every_flag_its_default_and_the_exit_codes() {
     let short = run(&["-h"]);
     assert_eq!(short.status.code(), Some(0));
     assert!(text(&short.stdout).lines().count() <= 24 && text(&short.stdout).contains("--help"));
-    for same in ["-help", "help"] {
-        assert_eq!(text(&run(&[same]).stdout), help, "{same}");
-    }
+    assert_eq!(text(&run(&["help"]).stdout), help);
 }
 
 #[test]
 fn every_spelling_of_the_version_flag_prints_the_version() {
-    for flag in ["--version", "-version", "-V"] {
+    for flag in ["--version", "-V"] {
         let output = run(&[flag]);
         assert_eq!(text(&output.stdout), concat!("EMNetChain ", env!("CARGO_PKG_VERSION"), "\n"));
         assert_eq!(output.status.code(), Some(0));
@@ -524,7 +526,7 @@ fn logs_are_json_on_request() {
     let address = taken.local_addr().unwrap().to_string();
     let output = run(&["-dis-addr=127.0.0.1:0", "-chain-addr", &address, "--log-format=json"]);
     for line in text(&output.stderr).lines() {
-        let entry: serde_json::Value = serde_json::from_str(line).unwrap();
+        let entry: Value = serde_json::from_str(line).unwrap();
         assert!(entry["level"].is_string() && entry["message"].is_string(), "{entry}");
     }
     assert!(!output.stderr.is_empty());
@@ -533,7 +535,7 @@ fn logs_are_json_on_request() {
 #[test]
 fn livez_responds_to_an_http_1_0_request() {
     let flags =
-        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "-http-addr=127.0.0.1:0"];
+        ["-dis-addr", "127.0.0.1:0", "-chain-addr", "127.0.0.1:0", "--http-addr=127.0.0.1:0"];
     let serving = Serving::start(&flags, "", |_| {});
     serving.banner("EMNetChain");
     serving.banner("EMDisi");
@@ -555,4 +557,29 @@ fn the_example_configuration_is_up_to_date_and_good() {
     assert!(text(&printed.stdout) == example, "run `make fix` to write {} again", path.display());
     let checked = run(&["config", "check", "--config", path.to_str().unwrap()]);
     assert_eq!(checked.status.code(), Some(0), "{checked:?}");
+}
+
+#[test]
+fn a_user_that_begins_with_a_hyphen_is_taken_as_it_is() {
+    let dir = TempDir::new().unwrap();
+    let keys = support::backend::keys_file(dir.path());
+    let service = support::Service::start(&dir.path().join("data"), &["--access-keys-file", &keys]);
+    service.wait_ready();
+    for user in ["-Xy9", "-chain-addr"] {
+        let words =
+            ["token", "--access-keys-file", &keys, "--access-audience", user, "--", "g", user];
+        let token = String::from_utf8(run(&words).stdout).unwrap();
+        let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap()).unwrap();
+        let claims: Value = serde_json::from_slice(&claims).unwrap();
+        assert_eq!([&claims["sub"], &claims["aud"]], [user; 2]);
+    }
+    let http = service.address("HTTP").to_string();
+    let ban = run(&["room", "ban", "--http-addr", &http, "--reason", "-spam", "--", "g", "-Xy9"]);
+    assert!(ban.status.success(), "{ban:?}");
+    let room = support::backend::call(&service, "?chain=g", &Value::Null).1;
+    assert_eq!([&room["bans"][0]["user"], &room["bans"][0]["reason"]], ["-Xy9", "-spam"]);
+    assert_refused(
+        &["-http-addr", "off"],
+        "unknown argument -http-addr; did you mean --http-addr?",
+    );
 }
