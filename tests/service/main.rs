@@ -12,6 +12,7 @@ mod commands;
 mod doctor;
 mod durability;
 mod huge_files;
+mod key_files;
 #[cfg(feature = "extra-tests")]
 mod misbehaving_clients;
 mod operator;

@@ -31,13 +31,20 @@ AUDIENCE = {"aud": name} if (name := os.environ.get("ACCESS_AUDIENCE")) else {}
 def read_secret() -> str:
     """Returns the first HS256 secret of the key file, which may also hold comments and PEM keys."""
     raw = Path("access.keys").read_bytes()
-    try:  # PowerShell writes UTF-16, or a byte order mark
-        text = raw.decode(json.detect_encoding(raw))
-    except UnicodeDecodeError as error:
-        sys.exit(f"access.keys: {error}; save the file as UTF-8")
-    for line in re.sub(r"(?ms)^\s*-----BEGIN .*?-----END .*?$", "", text).split("\n"):
-        if (secret := line.strip()) and not secret.startswith("#"):
-            return secret
+    # PowerShell writes UTF-16, and each file that was appended may have a byte order mark.
+    text = raw.decode(json.detect_encoding(raw), "replace").replace("\ufeff", "")
+    is_in_pem = False
+    for number, line in enumerate(map(str.strip, text.split("\n")), 1):
+        if not line or line.startswith("#"):
+            continue
+        if "\ufffd" in line:
+            sys.exit(f"access.keys, line {number}: it is not text; save the file as UTF-8")
+        if re.fullmatch(f"-----{'END' if is_in_pem else 'BEGIN'} [^-]*-----", line):
+            is_in_pem = not is_in_pem
+        elif "-----BEGIN" in line or "-----END" in line:
+            sys.exit(f"access.keys, line {number}: BEGIN and END must be alone on their lines")
+        elif not is_in_pem:
+            return line
     sys.exit("access.keys has no HS256 secret")
 
 

@@ -113,10 +113,17 @@ fn the_example_signs_with_the_first_secret_of_any_key_file() {
     let text =
         format!("\u{feff}# rotated every month by the operator\r\n\r\n{public}\n  {secret}\r\n");
     let utf16 = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    for bytes in [text.into_bytes(), utf16] {
+    let appended = [b"# f\xfcr Ada\n", public.as_bytes(), text.as_bytes()].concat();
+    let marked = format!("{public}\u{feff}{secret}");
+    for bytes in [text.into_bytes(), utf16, appended, marked.into_bytes()] {
         fs::write(&file, bytes).unwrap();
         start_watching(&service, &dir);
     }
+    let (glued, other) = (format!("{}{secret}", public.trim_end()), "k".repeat(32));
+    fs::write(&file, format!("{glued}\n{other}")).unwrap();
+    let error =
+        String::from_utf8(example(&dir, &["token", "blue", "ada"]).finish().stderr).unwrap();
+    assert!(error.contains(&format!("line {}:", public.lines().count())), "{error}");
 }
 
 #[test]
