@@ -19,6 +19,7 @@ use emnetchain_client::TlsClient;
 use emnetchain_common::{
     base::{
         host_port,
+        limits::ACCESS_TOKEN_BYTES_MAX,
         plaintext::{PlaintextSecret, split_insecure},
         sanitise::plain,
     },
@@ -206,12 +207,15 @@ impl AdminEndpoint {
         let tls = tls_name.map(|name| TlsClient::new(None).map(|tls| (tls, name))).transpose()?;
         let token_file: Option<PathBuf> = sources.read_key("admin_token_file")?;
         let read = |path: &PathBuf| {
-            let text = read_text(path);
-            let file = path.display();
-            text.map_err(|error| Failure::usage(format!("--admin-token-file {file}: {error}")))
+            let wrong =
+                |why| Failure::usage(format!("--admin-token-file {}: {why}", path.display()));
+            // It may be a back end's access token, which can be longer than an admin token.
+            match read_text(path).map_err(|error| wrong(error.to_string()))?.trim() {
+                token if token.len() <= ACCESS_TOKEN_BYTES_MAX => Ok(token.to_owned()),
+                _ => Err(wrong(format!("the token has more than {ACCESS_TOKEN_BYTES_MAX} bytes"))),
+            }
         };
         let token = token_file.as_ref().map(read).transpose()?;
-        let token = token.map(|text| text.trim().to_owned());
         let addressee = named.map(|it| it.addressee);
         Ok(Self { address, pinned: None, tls, is_insecure, token, local_token: None, addressee })
     }

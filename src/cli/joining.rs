@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use emnetchain_client::client::{ChainBuilder, CloseMode, Node, NodeOptions};
-use emnetchain_common::platform::{console::Exit, secrets::read_token, signals};
+use emnetchain_common::{
+    base::limits::ACCESS_TOKEN_BYTES_MAX,
+    platform::{console::Exit, secrets::read_access_token, signals},
+};
 use emnetchain_service::telemetry::logging::{self, LogFormat};
 
 use super::{
@@ -62,7 +65,8 @@ pub(super) fn options(args: &AccessArgs) -> Result<NodeOptions, Failure> {
 
 /// Returns the access token; empty if there is none.
 pub(super) fn access_token(args: &AccessArgs) -> Result<String, Failure> {
-    let token = args.access_token_file.as_deref().map(read_token).transpose();
+    let file = args.access_token_file.as_deref();
+    let token = file.map(|it| read_access_token(it, ACCESS_TOKEN_BYTES_MAX)).transpose();
     let token = token.map_err(|error| Failure::usage(format!("--access-token-file {error}")))?;
     Ok(token.unwrap_or_default())
 }

@@ -31,7 +31,8 @@ use crate::{
     base::{
         clock,
         ids::Sides,
-        limits::{GRACE_MAX, RELIABLE_BYTES_MAX},
+        limits::{ACCESS_TOKEN_BYTES_MAX, GRACE_MAX, RELIABLE_BYTES_MAX},
+        room::RoomError,
     },
     wire::v2::{Secret, client::Credentials},
 };
@@ -192,10 +193,13 @@ impl ChainBuilder {
     }
 
     /// Sets the access token: a JWT from the application's back end, which admits one user to one
-    /// chain. Like a [shared token](NodeOptions::token), it needs TLS to reach a public address.
-    /// See also [`NodeSender::set_access_token`].
+    /// room. It has at most 8,192 bytes. Like a [shared token](NodeOptions::token), it needs TLS to
+    /// reach a public address. See also [`NodeSender::set_access_token`].
     pub fn access_token(self, token: impl AsRef<str>) -> Self {
-        Self { access_token: Secret(trim(token.as_ref()).to_owned()), ..self }
+        // One byte past the limit is enough for the join to refuse the token.
+        let token = trim(token.as_ref());
+        let token = &token[..token.ceil_char_boundary(ACCESS_TOKEN_BYTES_MAX + 1)];
+        Self { access_token: Secret(token.to_owned()), ..self }
     }
 
     /// Sets the certificate authorities to trust; see [`NodeOptions::ca`].
@@ -358,6 +362,9 @@ impl ChainBuilder {
     ) -> Result<(NodeDriver, NodeSender, CloseHandle), JoinFailed> {
         if self.grace > GRACE_MAX {
             return Err(UrlError::new(&format!("{:?}", self.grace), UrlErrorKind::LongGrace).into());
+        }
+        if self.access_token.0.len() > ACCESS_TOKEN_BYTES_MAX {
+            return Err(JoinFailed::Trust(RoomError::TokenTooLarge.to_string()));
         }
         getrandom::u64().map_err(std::io::Error::from)?;
         let key = identity.keys.public.signing;

@@ -156,7 +156,8 @@ pub enum JoinFailed {
     #[error("name, data and token take {0} bytes; their limits are 32, 256 and 128 bytes")]
     TooMuch(usize),
     /// No usable certificate authority was found. Or the URL does not use TLS, although `ca` is set
-    /// or a [token](NodeOptions::token) would be sent to a public address.
+    /// or a [token](NodeOptions::token) would be sent to a public address. Or the
+    /// [access token](ChainBuilder::access_token) is too large.
     #[error("{0}")]
     Trust(String),
 }

@@ -1,10 +1,15 @@
 //! The tokens, bans and rooms of a released cluster, through its upgrade.
 
+use emnetchain::client::Node;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use crate::support::{
-    Service,
-    backend::{Player, call, watch},
+use crate::{
+    Version,
+    support::{
+        Service,
+        backend::{Player, call, keys_file, sign_padded, watch},
+    },
 };
 
 fn join(service: &Service, number: u32, user: &str, grants: &Value) -> Result<Player, String> {
@@ -38,4 +43,20 @@ pub(crate) fn assert_kept(upgraded: &Service, host: &str) {
     assert_eq!(call(upgraded, "/unban", &json!({"chain": "game", "user": "eve"})).0, 200);
     assert_eq!(join(upgraded, 905, "eve", &Value::Null).unwrap_err(), "ROOM_CLOSED");
     ada.leave().unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs the git history"]
+async fn a_token_that_the_release_cannot_take_is_named() {
+    let dir = TempDir::new().unwrap();
+    let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
+    let service = Version::Released.serve(&dir.path().join("data"), flags);
+    let join = async |bytes| {
+        let token = sign_padded(json!({"chain": "default", "sub": "ada"}), bytes);
+        let builder = Node::builder(&format!("emnet://{}", service.chain())).access_token(token);
+        builder.join().await.unwrap().joined().await.map_err(|error| error.to_string())
+    };
+    join(4068).await.unwrap();
+    let error = join(5000).await.unwrap_err();
+    assert!(error.contains("the access token is too large for this instance"), "{error}");
 }

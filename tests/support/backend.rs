@@ -31,6 +31,17 @@ pub fn sign(mut claims: Value) -> String {
     format!("{message}.{}", BASE64_URL_SAFE_NO_PAD.encode(tag))
 }
 
+/// Returns a token of exactly this length, which a claim of padding fills.
+pub fn sign_padded(mut claims: Value, bytes: usize) -> String {
+    claims["groups"] = json!("");
+    let least = (bytes - sign(claims.clone()).len()) * 3 / 4 - 3;
+    let mut tokens = (least..least + 8).map(|length| {
+        claims["groups"] = json!("g".repeat(length));
+        sign(claims.clone())
+    });
+    tokens.find(|token| token.len() == bytes).expect("base64 can have this length")
+}
+
 /// Returns a back end's token for managing a chain, or all chains with `*`.
 pub fn manage(chain: &str) -> String {
     sign(json!({"chain": chain, "emnet": {"manage": true}}))

@@ -233,7 +233,7 @@ enum emnet_option
     EMNET_OPTION_DATA = 3,
     // Text: the shared token of a private room.
     EMNET_OPTION_TOKEN = 4,
-    // Text: a JWT from the application's back end, which admits one user to one room.
+    // Text: a JWT of up to 8 KiB from the application's back end, which admits one user to a room.
     EMNET_OPTION_ACCESS_TOKEN = 5,
     // Text: a PEM file of certificate authorities for emnets://, in place of the system's.
     EMNET_OPTION_CA_FILE = 6,

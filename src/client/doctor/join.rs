@@ -127,6 +127,11 @@ fn explain_refusal(instance: &GreetedInstance, chain: &TrialChain, error: &StepE
         _ if lacks_access => {
             "make a token for this room with `EMNetChain token`, and add --access-token-file"
         }
+        (Some(Code::TooLarge), TrialChain::Named { access_token, .. })
+            if !access_token.is_empty() =>
+        {
+            "the access token is too large for this instance; upgrade it, or use a shorter token"
+        }
         _ if is(ROOM_CLOSED) => "have the host open the room, or name another room",
         _ if is(ROOM_FULL) => "name a room that has a free seat",
         _ if is(REMOVED) => "wait for the end of the ban, or use the token of another user",

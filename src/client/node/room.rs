@@ -8,6 +8,7 @@ use super::NodeSender;
 use crate::{
     base::{
         ids::MemberId,
+        limits::ACCESS_TOKEN_BYTES_MAX,
         room::{Expulsion, MemberAction, RoomError, StateBytes},
     },
     client::{
@@ -35,10 +36,15 @@ impl NodeSender {
     /// method gives it a valid token.
     ///
     /// # Errors
-    /// [`RoomError::NeedsTls`] if the token would be sent to a public address without TLS, or
-    /// another error if the node has stopped.
+    /// [`RoomError::TokenTooLarge`] if the token has more than 8,192 bytes, [`RoomError::NeedsTls`]
+    /// if it would be sent to a public address without TLS, or another error if the node has
+    /// stopped. The node then keeps its previous token.
     pub async fn set_access_token(&self, token: impl AsRef<str>) -> Result<(), RoomError> {
-        let token = Secret(trim(token.as_ref()).to_owned());
+        let token = trim(token.as_ref());
+        if token.len() > ACCESS_TOKEN_BYTES_MAX {
+            return Err(RoomError::TokenTooLarge);
+        }
+        let token = Secret(token.to_owned());
         if !token.0.is_empty() && self.shared().may_send_token.get() == Some(&false) {
             return Err(RoomError::NeedsTls);
         }

@@ -208,6 +208,13 @@ pub const BAN_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// The longest user name in an access token.
 pub const USER_BYTES_MAX: usize = 128;
 
+/// The longest access token. A login provider's token with 90 groups has about 5 kB.
+pub const ACCESS_TOKEN_BYTES_MAX: usize = 8 * 1024;
+
+/// Replaces [`MESSAGE_BYTES_MAX`] while a CONNECT waits for its ACCESS. The JSON around the token
+/// takes 27 bytes, and the rest allows for whitespace.
+pub const ACCESS_MESSAGE_BYTES_MAX: usize = ACCESS_TOKEN_BYTES_MAX + 64;
+
 /// The most keys for access tokens. A forged token can cost a signature check for each key.
 pub const ACCESS_KEYS_MAX: usize = 8;
 

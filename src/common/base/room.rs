@@ -5,7 +5,9 @@ use std::{fmt, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::limits::{BAN_MAX, PROFILE_DATA_BYTES_MAX, REASON_BYTES_MAX, ROOM_STATE_BYTES_MAX};
+use super::limits::{
+    ACCESS_TOKEN_BYTES_MAX, BAN_MAX, PROFILE_DATA_BYTES_MAX, REASON_BYTES_MAX, ROOM_STATE_BYTES_MAX,
+};
 
 /// The bytes of a room's state. Copies share them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,6 +168,12 @@ pub enum RoomError {
          emnets:// or wss://, or add ?insecure to the URL to send it in plaintext"
     )]
     NeedsTls,
+    /// The access token was not taken, because it is over its limit.
+    #[error(
+        "the access token has more than {ACCESS_TOKEN_BYTES_MAX} bytes; have the back end leave \
+         out the claims that the service does not read"
+    )]
+    TokenTooLarge,
 }
 
 impl RoomError {
@@ -199,6 +207,7 @@ impl RoomError {
             Self::Crashed => "crashed",
             Self::Forbidden => "forbidden",
             Self::NeedsTls => "needs_tls",
+            Self::TokenTooLarge => Self::TooLarge.as_str(),
         }
     }
 

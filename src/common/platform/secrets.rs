@@ -1,4 +1,4 @@
-//! Checks the permissions of files that hold secrets, and reads the admin token.
+//! Checks the permissions of files that hold secrets, and reads token files.
 
 use std::{
     fs::{self, Metadata},
@@ -54,6 +54,16 @@ pub enum TokenError {
         /// Characters of the token.
         length: usize,
     },
+    /// The access token is too long.
+    #[error("{}: the access token has {length} bytes, and may have {limit}", path.display())]
+    AccessLength {
+        /// The file.
+        path: PathBuf,
+        /// Bytes of the token.
+        length: usize,
+        /// The limit.
+        limit: usize,
+    },
     /// The file cannot be read.
     #[error("{} cannot be read: {source}", path.display())]
     Unreadable {
@@ -87,18 +97,37 @@ pub fn exposure(file: &Metadata) -> Option<u32> {
 /// # Errors
 /// If the file is unreadable or readable by others, or the token is invalid.
 pub fn read_token(path: &Path) -> Result<String, TokenError> {
+    read_line(path, |length| {
+        let error = TokenError::Length { path: path.to_owned(), length };
+        if length == 0 || TOKEN_BYTES.contains(&length) { Ok(()) } else { Err(error) }
+    })
+}
+
+/// Reads an access token of at most `limit` bytes from its file.
+///
+/// # Errors
+/// As [`read_token`].
+pub fn read_access_token(path: &Path, limit: usize) -> Result<String, TokenError> {
+    read_line(path, |length| {
+        let error = TokenError::AccessLength { path: path.to_owned(), length, limit };
+        if length <= limit { Ok(()) } else { Err(error) }
+    })
+}
+
+fn read_line(
+    path: &Path,
+    check_length: impl FnOnce(usize) -> Result<(), TokenError>,
+) -> Result<String, TokenError> {
     let path = path.to_owned();
     let unreadable = |source| TokenError::Unreadable { path: path.clone(), source };
     expect_private(&path, &fs::metadata(&path).map_err(unreadable)?)?;
     let text = read_text(&path).map_err(unreadable)?;
     let token = text.trim();
+    check_length(token.len())?;
     // It is sent in an HTTP header, which preserves only these characters (RFC 9110, 5.5).
     let is_visible = token.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
     if token.is_empty() || !is_visible {
         return Err(TokenError::Invisible { path });
-    }
-    if !TOKEN_BYTES.contains(&token.len()) {
-        return Err(TokenError::Length { path, length: token.len() });
     }
     Ok(token.to_owned())
 }
@@ -136,7 +165,8 @@ mod tests {
         };
         assert_eq!(read(" s3cret!!\n").unwrap(), "s3cret!!");
         assert_eq!(read("open sesame").unwrap(), "open sesame");
-        for text in ["", " \n", "a\nb", "a\tb", "a\u{1}", "ä"] {
+        for text in ["", " \n", "open\nsesame", "open\tsesame", "open sesame\u{1}", "open sesäme"]
+        {
             assert_matches!(read(text), Err(TokenError::Invisible { .. }));
         }
         for (length, is_good) in [(1, false), (7, false), (8, true), (4096, true), (4097, false)] {

@@ -9,7 +9,7 @@ use super::{
     scanner::{Scanner, Step},
     version::{DeepProbe, VersionProbe},
 };
-use crate::base::limits::MESSAGE_BYTES_MAX;
+use crate::base::limits::{ACCESS_MESSAGE_BYTES_MAX, MESSAGE_BYTES_MAX};
 
 /// Decodes the messages of one connection.
 ///
@@ -28,6 +28,7 @@ use crate::base::limits::MESSAGE_BYTES_MAX;
 #[derive(Debug)]
 pub struct Decoder {
     dialect: Dialect,
+    awaits_access: bool,
     state: State,
     /// The message so far, from its opening brace on; empty unless [`State::Within`].
     text: Vec<u8>,
@@ -74,12 +75,22 @@ enum Http {
 impl Decoder {
     /// Creates a decoder for a new connection. Does not allocate.
     pub fn new(dialect: Dialect) -> Self {
-        Self { dialect, state: State::Opening(Http::Nothing), text: Vec::new(), deep: None }
+        let state = State::Opening(Http::Nothing);
+        Self { dialect, awaits_access: false, state, text: Vec::new(), deep: None }
     }
 
     /// Accepts only JSON from the next message on.
     pub fn expect_json(&mut self) {
         self.dialect = Dialect::Json;
+    }
+
+    /// Sets whether the next message may be an ACCESS, which has a higher size limit.
+    pub fn await_access(&mut self, awaits_access: bool) {
+        self.awaits_access = awaits_access;
+    }
+
+    fn bytes_max(&self) -> usize {
+        if self.awaits_access { ACCESS_MESSAGE_BYTES_MAX } else { MESSAGE_BYTES_MAX }
     }
 
     /// Consumes `input` up to the end of the next message or error. Returns `None` once `input` is
@@ -163,8 +174,9 @@ impl Decoder {
         input: &mut &[u8],
     ) -> Option<Result<Object, WireError>> {
         let fault = |error| Some(Err(error));
+        let space = self.bytes_max().saturating_sub(self.text.len());
         for (at, byte) in input.iter().enumerate().skip(seen) {
-            if self.text.len() + at == MESSAGE_BYTES_MAX {
+            if at == space {
                 let probe = VersionProbe::after(self.text.iter().chain(&input[..at]));
                 self.text = Vec::new();
                 self.state = State::Oversized(scanner, Some(probe));
@@ -210,12 +222,12 @@ impl Decoder {
         self.deep.get_or_insert_with(|| Box::new(DeepProbe::new(probe, error)));
     }
 
-    /// Buffers part of a message. The capacity grows in powers of two, so it never exceeds the
-    /// limit, which is also a power of two.
+    /// Buffers part of a message. The capacity grows in powers of two, up to the limit.
     fn keep(&mut self, part: &[u8]) {
         let needed = self.text.len() + part.len();
         if needed > self.text.capacity() {
-            self.text.reserve_exact(needed.next_power_of_two() - self.text.len());
+            let capacity = needed.next_power_of_two().min(self.bytes_max());
+            self.text.reserve_exact(capacity - self.text.len());
         }
         self.text.extend_from_slice(part);
     }
@@ -293,6 +305,23 @@ mod tests {
         for mut input in [&b"junk and more junk"[..], b"{}", b"{\"a\":[1,2,3]} ", b"{,{}"] {
             while decoder.next(&mut input).is_some() {}
             assert_eq!(decoder.capacity(), 0);
+        }
+    }
+
+    #[test]
+    fn only_an_awaited_access_may_exceed_the_usual_limit() {
+        for (awaits_access, limit) in [(false, MESSAGE_BYTES_MAX), (true, ACCESS_MESSAGE_BYTES_MAX)]
+        {
+            for (length, size) in [(limit, 7), (limit, limit), (limit + 1, 7), (limit + 1, 9000)] {
+                let mut decoder = Decoder::new(Dialect::Json);
+                decoder.await_access(awaits_access);
+                let message = format!(r#"{{"a":"{}"}}"#, "x".repeat(length - 8));
+                let found = message.as_bytes().chunks(size).find_map(|mut packet| {
+                    assert!(decoder.capacity() <= limit);
+                    decoder.next(&mut packet)
+                });
+                assert_eq!(found.unwrap().err(), (length > limit).then_some(WireError::TooLarge));
+            }
         }
     }
 

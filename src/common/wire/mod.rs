@@ -34,7 +34,7 @@
 //! nesting depth of at most [`MESSAGE_DEPTH_MAX`](crate::base::limits::MESSAGE_DEPTH_MAX). A
 //! message that exceeds a limit is reported once and not buffered. Where possible it is skipped to
 //! its end, so that nested objects are not mistaken for messages and the next message is still
-//! decoded.
+//! decoded. Only an [awaited ACCESS](Decoder::await_access) may be longer.
 //!
 //! # Errors
 //!

@@ -21,6 +21,11 @@ impl RequestReader {
         self.decoder.expect_json();
     }
 
+    /// Sets whether the next message may be an ACCESS, which has a higher size limit.
+    pub(super) fn await_access(&mut self, awaits_access: bool) {
+        self.decoder.await_access(awaits_access);
+    }
+
     /// Appends received bytes.
     pub(super) fn push(&mut self, bytes: &[u8]) {
         self.unread.extend_from_slice(bytes);

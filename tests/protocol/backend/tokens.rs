@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use emnetchain_common::base::clock;
 
 use super::*;
-use crate::support::{Finish as _, output_of};
+use crate::support::{Finish as _, backend::sign_padded, output_of};
 
 fn status_with(service: &Service, token: &str) -> u16 {
     Reply::to(service.address("HTTP"), "GET /api/v1/room?chain=blue", token, "", &Value::Null)
@@ -123,4 +123,23 @@ fn config_check_and_a_reload_refuse_a_secret_that_is_not_utf8() {
     service.signal("HUP");
     service.expect_log(CAUSE);
     join(&service, 1, "blue", "ada").unwrap();
+}
+
+#[test]
+fn a_back_end_may_have_a_token_of_8_kib() {
+    let (service, _dir) = start(&[]);
+    let token = |bytes| sign_padded(json!({"chain": "*", "emnet": {"manage": true}}), bytes);
+    assert_eq!(status_with(&service, &token(8192)), 200);
+    let (at, request) = (service.address("HTTP"), "GET /api/v1/room?chain=blue");
+    let (status, body) = Reply::to(at, request, &token(8193), "", &Value::Null).json();
+    assert!(status == 403 && body.to_string().contains("more than 8192 bytes"), "{status} {body}");
+}
+
+#[test]
+fn a_back_end_with_a_token_for_another_room_is_told_both_rooms() {
+    let (service, _dir) = start(&[]);
+    let (at, request) = (service.address("HTTP"), "GET /api/v1/room?chain=duel~2");
+    let (status, body) = Reply::to(at, request, &manage("duel"), "", &Value::Null).json();
+    let expected = r#"the token manages the room "duel", not "duel~2""#;
+    assert_eq!((status, body["error"].as_str()), (403, Some(expected)));
 }

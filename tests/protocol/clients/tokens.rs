@@ -3,6 +3,7 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use emnetchain::client::{self, ChainBuilder, NodeEvent};
+use serde_json::json;
 use tokio::time::timeout;
 
 use super::{
@@ -10,7 +11,10 @@ use super::{
     rooms::{find, refusal, refusal_of},
     *,
 };
-use crate::support::{Client, Member, PATIENCE};
+use crate::support::{
+    Client, Finish as _, Member, PATIENCE,
+    backend::{keys_file, sign_padded},
+};
 
 const SECRETS: [&str; 2] =
     ["the first secret, of enough length", "the second secret, of enough length"];
@@ -95,7 +99,9 @@ async fn an_invalid_token_is_refused_with_the_reason_and_adds_no_raft_log_entry(
         ("nonsense", "BAD_ACCESS_TOKEN", "not a JWT"),
         (&unsigned, "BAD_ACCESS_TOKEN", "not a JWT"),
         (&old, "BAD_ACCESS_TOKEN", "no key"),
-        (&foreign, "BAD_ACCESS_TOKEN", "another chain"),
+        (&foreign, "BAD_ACCESS_TOKEN", r#"room "red", but the node joins "default""#),
+        (&format!("Bearer {old}"), "BAD_ACCESS_TOKEN", "begins with `Bearer`"),
+        (&format!("{}=", old.trim()), "BAD_ACCESS_TOKEN", "padding"),
         (&expired, "TOKEN_EXPIRED", "expired"),
     ] {
         let told = refusal_of(guarded.builder(token)).await;
@@ -103,7 +109,7 @@ async fn an_invalid_token_is_refused_with_the_reason_and_adds_no_raft_log_entry(
     }
     Client::say(service.chain(), Member(1).connect()).expect_silence();
     service.expect_metric("emnetchain_rejected_total{reason=\"bad_token\"}", 1.0);
-    service.expect_metric("emnetchain_access_tokens_total{outcome=\"malformed\"}", 2.0);
+    service.expect_metric("emnetchain_access_tokens_total{outcome=\"malformed\"}", 4.0);
     assert_eq!(service.metric("emnetchain_raft_applied_index"), before);
 }
 
@@ -162,4 +168,47 @@ async fn an_access_token_limits_the_room_size_and_a_shared_token_still_admits() 
     let node = red.clone().token("shared-token").join().await.unwrap();
     timeout(PATIENCE, node.joined()).await.unwrap().unwrap();
     assert_eq!(refusal_of(red.token("wrong-token")).await.code, "BAD_ACCESS_TOKEN");
+}
+
+#[tokio::test]
+async fn a_token_for_a_name_without_its_seats_is_told_both_rooms() {
+    let guarded = Guarded::new(&[]);
+    let builder = |room| guarded.builder(&guarded.token(&[room, "ada"])).room("duel").seats(2);
+    for (is_match, joined) in [(false, "duel~2"), (true, "duel~2~")] {
+        let told = refusal_of(builder("duel").quick_match(is_match)).await;
+        let both = format!(r#"room "duel", but the node joins "{joined}""#);
+        assert!(told.text.contains(&both), "{told}");
+        let node = builder(joined).quick_match(is_match).join().await.unwrap();
+        timeout(PATIENCE, node.joined()).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_of_8_kib_works_and_a_larger_one_is_refused_in_the_call() {
+    let dir = TempDir::new().unwrap();
+    let mut stage = Stage::with(&["--access-keys-file", &keys_file(dir.path())]);
+    let token = |user, bytes| sign_padded(json!({"chain": "default", "sub": user}), bytes);
+    let node = stage.join_with(|builder| builder.access_token(token("ada", 8192))).await;
+    node.set_access_token(token("bob", 8192)).await.unwrap();
+
+    let (large, cause) = (token("eve", 8193), "the access token has more than 8192 bytes");
+    assert!(node.set_access_token(&large).await.unwrap_err().to_string().contains(cause));
+    let join = client::Node::builder(&stage.url).access_token(&large).join().await;
+    assert!(join.unwrap_err().to_string().contains(cause));
+
+    // A service that has lost its data knows the user only from the token.
+    stage.service.kill();
+    stage.wipe();
+    stage.start_again();
+    assert_eq!(node.members().await.unwrap()[0].user.as_deref(), Some("bob"));
+
+    let file = dir.path().join("token");
+    for (token, cause) in [(token("cy", 8192), ""), (large, "the access token has 8193 bytes")] {
+        write_token(&file, &token);
+        let mut doctor = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
+        let doctor = doctor.args(["doctor", &stage.url, "--join", "--access-token-file"]);
+        let output = doctor.arg(&file).env_clear().finish();
+        assert_eq!(output.status.success(), cause.is_empty(), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
+    }
 }

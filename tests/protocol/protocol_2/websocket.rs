@@ -10,7 +10,11 @@ use tempfile::TempDir;
 use tungstenite::{Message, WebSocket, client::IntoClientRequest as _};
 
 use super::Talker;
-use crate::support::{Client, Finish as _, Member, PATIENCE, Service, identity::identified};
+use crate::support::{
+    Client, Finish as _, Member, PATIENCE, Service,
+    backend::{keys_file, sign_padded},
+    identity::identified,
+};
 
 type Page = WebSocket<TcpStream>;
 
@@ -215,4 +219,31 @@ fn a_partly_received_frame_or_message_survives_a_response_to_an_earlier_request(
             assert_eq!(hear(&mut page, 1)[0]["msg"], "PONG");
         }
     }
+}
+
+#[test]
+fn only_a_promised_access_may_exceed_4096_bytes() {
+    let dir = TempDir::new().unwrap();
+    let (service, _dir) = start(&["--access-keys-file", &keys_file(dir.path())]);
+    let connect = identified(&json!({
+        "msg": "CONNECT", "head": Member(1).head(), "tail": Member(1).tail(), "v": 2,
+        "secret": "s".repeat(22), "seq": 1, "caps": ["access"],
+    }));
+    let access = |bytes| {
+        let token = sign_padded(json!({"chain": "default", "sub": "ada"}), bytes);
+        format!("{}\n", json!({"msg": "ACCESS", "token": token}))
+    };
+    for bytes in [8193, 12_000] {
+        let mut page = open(&service, &[]);
+        page.send(Message::text(connect.clone() + &access(bytes))).unwrap();
+        let error = hear(&mut page, 2).remove(1);
+        assert_eq!(error["code"], "BAD_ACCESS_TOKEN");
+        assert!(error["text"].as_str().unwrap().contains("more than 8192 bytes"), "{error}");
+    }
+    let mut page = open(&service, &[]);
+    page.send(Message::text(connect + &access(8192))).unwrap();
+    assert_eq!(hear(&mut page, 2)[1]["msg"], "WELCOME");
+    page.send(Message::text(access(8192))).unwrap();
+    let mut later = std::iter::repeat_with(|| hear(&mut page, 1)).flatten();
+    assert_eq!(later.find(|it| it["msg"] == "ERROR").unwrap()["code"], "TOO_LARGE");
 }

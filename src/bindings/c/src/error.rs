@@ -168,6 +168,7 @@ impl From<RoomError> for Failure {
             RoomError::Crashed => return Self::crashed(),
             RoomError::Forbidden => EMNET_FORBIDDEN,
             RoomError::NeedsTls => EMNET_INVALID,
+            RoomError::TokenTooLarge => EMNET_TOO_LARGE,
             // Clippy fails here when the client gains an error.
             _ => EMNET_INTERNAL,
         };

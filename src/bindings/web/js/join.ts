@@ -41,7 +41,7 @@ export interface JoinOptions extends CallOptions {
   data?: string;
   /** The token of the room's join policy. A public host gets it only with `wss://`, or if the URL has `?insecure`. */
   token?: string;
-  /** A JWT from the application's back end, which admits one user to one room. It needs TLS as `token` does. */
+  /** A JWT of up to 8 KiB from your back end, which admits one user to one room. It needs TLS as `token` does. */
   accessToken?: string;
   /** Has no effect: every message is verified. */
   strict?: boolean;

@@ -258,7 +258,10 @@ impl ServiceClient {
             Message::Error { code, field, retry, after, text } => {
                 let [code, field, text] = [code, field, text].map(plain);
                 let retry_after = retry.then(|| Duration::from_secs(after));
-                self.handle_error(Trouble { code, field, text }, retry_after);
+                self.handle_error(
+                    self.identity.attribute(Trouble { code, field, text }),
+                    retry_after,
+                );
             }
             Message::Connect(it) => {
                 let peer = Some((peer_info(&it), it.ice));

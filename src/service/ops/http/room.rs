@@ -30,8 +30,8 @@ use crate::{
         StateReport, StateWrite, UnbanRequest,
     },
     registry::{
-        BackEndAction, BackEndCommand, BanTarget, Command, Expulsion, Grants, MemberFacts,
-        RoomError, Serial, StateBytes,
+        BackEndAction, BackEndCommand, BanTarget, ChainScope, Command, Expulsion, Grants,
+        MemberFacts, RoomError, Serial, StateBytes,
     },
     server::is_user,
     storage::RegistryView,
@@ -305,8 +305,14 @@ impl RoomManager {
                  have seats as in duel~4 or duel~4~17",
             )
         })?;
-        let foreign = || (StatusCode::FORBIDDEN, "the token manages another room".to_owned());
-        self.scope().contains(&chain).then_some(chain).ok_or_else(foreign)
+        if let ChainScope::One(own) = self.scope()
+            && !own.covers(&chain)
+        {
+            let own = if own.0.is_empty() { "default" } else { &own.0 };
+            let why = format!("the token manages the room {own:?}, not {name:?}");
+            return Err((StatusCode::FORBIDDEN, why));
+        }
+        Ok(chain)
     }
 
     /// Like [`Self::chain`], but refuses a pool.

@@ -4,7 +4,11 @@ use serde_json::Value;
 
 use super::refusal::{AccessRefusal, BadClaim};
 use crate::{
-    base::{ids::ChainName, limits::USER_BYTES_MAX, sanitise::plain},
+    base::{
+        ids::ChainName,
+        limits::{CHAIN_NAME_BYTES_MAX, USER_BYTES_MAX},
+        sanitise::plain,
+    },
     registry::{ChainScope, Grants, TokenAccess},
 };
 
@@ -90,8 +94,11 @@ impl AccessClaims {
         let mut grants =
             Grants::new(self.grant("moderate")?, self.grant("exclusive")? == Some(true));
         grants.write = self.grant("write")? == Some(true);
-        if !ChainName::parse(self.chain()?).is_some_and(|named| named.covers(chain)) {
-            return Err(AccessRefusal::Chain);
+        let named = self.chain()?;
+        if !ChainName::parse(named).is_some_and(|named| named.covers(chain)) {
+            let named = named[..named.floor_char_boundary(CHAIN_NAME_BYTES_MAX)].to_owned();
+            let joined = if chain.0.is_empty() { "default" } else { &chain.0 }.to_owned();
+            return Err(AccessRefusal::Chain { named, joined });
         }
         Ok((TokenAccess::Granted { user: user.into(), size }, grants))
     }

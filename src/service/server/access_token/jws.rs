@@ -16,6 +16,12 @@ use ring::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::refusal::{AccessRefusal, BadEncoding};
+use crate::base::limits::ACCESS_TOKEN_BYTES_MAX;
+
+/// The length of an ES256 signature (RFC 7518, 3.4). In DER it is longer, and begins with 0x30.
+const P256_SIGNATURE_BYTES: usize = 64;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(super) enum JwsAlgorithm {
     #[serde(rename = "HS256")]
@@ -55,7 +61,7 @@ pub(super) struct SignedToken<'a> {
 }
 
 impl<'a> SignedToken<'a> {
-    pub(super) fn parse(token: &'a str) -> Option<Self> {
+    pub(super) fn parse(token: &'a str) -> Result<Self, AccessRefusal> {
         #[derive(Deserialize)]
         struct Header {
             alg: JwsAlgorithm,
@@ -63,22 +69,44 @@ impl<'a> SignedToken<'a> {
             #[serde(default)]
             crit: Option<Vec<String>>,
         }
-        let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).ok();
-        let (message, signature) = token.rsplit_once('.')?;
-        let (header, payload) = message.split_once('.')?;
-        let Header { alg, crit } = serde_json::from_slice(&decode(header)?).ok()?;
-        crit.is_none().then_some(Self {
-            algorithm: alg,
-            message: message.as_bytes(),
-            payload: decode(payload)?,
-            signature: decode(signature)?,
-        })
+        if token.len() > ACCESS_TOKEN_BYTES_MAX {
+            return Err(BadEncoding::TooLarge.into());
+        }
+        let (message, signature) = token.rsplit_once('.').ok_or(AccessRefusal::Malformed)?;
+        let (header, payload) = message.split_once('.').ok_or(AccessRefusal::Malformed)?;
+        let decode = |part: &str| BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| diagnose(token));
+        let (header, payload, signature) = (decode(header)?, decode(payload)?, decode(signature)?);
+        let Header { alg, crit } =
+            serde_json::from_slice(&header).map_err(|_| AccessRefusal::Malformed)?;
+        if crit.is_some() {
+            return Err(BadEncoding::Extension.into());
+        }
+        let is_der = signature.len() != P256_SIGNATURE_BYTES && signature.starts_with(&[0x30]);
+        if alg == JwsAlgorithm::P256 && is_der {
+            return Err(BadEncoding::DerSignature.into());
+        }
+        Ok(Self { algorithm: alg, message: message.as_bytes(), payload, signature })
     }
 
     /// Returns the payload, if one of the keys has signed it.
     pub(super) fn open(self, keys: &[AccessKey]) -> Option<Vec<u8>> {
         let mut keys = keys.iter().filter(|key| key.algorithm == self.algorithm);
         keys.any(|key| key.verifies(self.message, &self.signature)).then_some(self.payload)
+    }
+}
+
+/// Returns why a token of three parts is not base64url.
+fn diagnose(token: &str) -> AccessRefusal {
+    if token.get(..7).is_some_and(|start| start.eq_ignore_ascii_case("bearer ")) {
+        BadEncoding::Bearer.into()
+    } else if token.contains(|c: char| c.is_whitespace() || c == '"' || c == '\'') {
+        BadEncoding::Surplus.into()
+    } else if token.contains('=') {
+        BadEncoding::Padding.into()
+    } else if token.contains(['+', '/']) {
+        BadEncoding::Alphabet.into()
+    } else {
+        AccessRefusal::Malformed
     }
 }
 

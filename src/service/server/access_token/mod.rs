@@ -4,7 +4,9 @@
 mod claims;
 mod jws;
 mod key_file;
+mod pem;
 mod refusal;
+mod secret;
 #[cfg(test)]
 mod tests;
 
@@ -13,6 +15,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 use ring::digest::{Context, SHA256};
 
 use self::jws::{AccessKey, SignedToken};
+pub(super) use self::refusal::BadEncoding;
 pub(crate) use self::{
     claims::{AccessClaims, is_user},
     key_file::KeyFileError,
@@ -38,8 +41,7 @@ impl AccessKeys {
         if self.0.is_empty() {
             return Err(AccessRefusal::NoKeys);
         }
-        let token = SignedToken::parse(token).ok_or(AccessRefusal::Malformed)?;
-        let payload = token.open(&self.0).ok_or(AccessRefusal::Signature)?;
+        let payload = SignedToken::parse(token)?.open(&self.0).ok_or(AccessRefusal::Signature)?;
         let claims = serde_json::from_slice(&payload).map_err(|_| AccessRefusal::Malformed)?;
         let claims = AccessClaims(claims);
         claims.check(audience, clock::unix_milliseconds())?;

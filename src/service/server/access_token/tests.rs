@@ -33,6 +33,10 @@ fn blue() -> ChainName {
     ChainName("blue".into())
 }
 
+fn for_room(named: &str) -> AccessRefusal {
+    AccessRefusal::Chain { named: named.to_owned(), joined: "blue".to_owned() }
+}
+
 fn now() -> u64 {
     clock::unix_milliseconds() / 1000
 }
@@ -67,9 +71,9 @@ fn each_wrong_claim_is_refused() {
     for (changes, expected) in [
         (json!({"exp": now() - 2}), AccessRefusal::Expired),
         (json!({"nbf": now() + 600}), AccessRefusal::Early),
-        (json!({"chain": "red"}), AccessRefusal::Chain),
-        (json!({"chain": "default"}), AccessRefusal::Chain),
-        (json!({"chain": "*"}), AccessRefusal::Chain),
+        (json!({"chain": "red"}), for_room("red")),
+        (json!({"chain": "default"}), for_room("default")),
+        (json!({"chain": "*"}), for_room("*")),
         (json!({"chain": null}), BadClaim::Chain.into()),
         (json!({"exp": null}), BadClaim::Time("exp").into()),
         (json!({"exp": "9999999999"}), BadClaim::Time("exp").into()),
@@ -164,12 +168,79 @@ fn encoded_public_keys_are_refused_as_secrets_but_random_text_is_not() {
     }
     for text in texts {
         let (line, why) = parse(&format!("{SECRET}\n{text}\n{OTHER}")).expect_err(&text);
-        assert!(line == 2 && why.contains("in PEM"), "{text}: {line} {why}");
+        assert!(line == 2 && why.to_string().contains("in PEM"), "{text}: {line} {why}");
     }
     for number in 0..1000_u32 {
         let random = ring::digest::digest(&SHA256, &number.to_be_bytes());
         assert_eq!(keys(&format!("{}\n{RSA}", BASE64_STANDARD.encode(random))).0.len(), 2);
     }
+}
+
+#[test]
+fn a_genuine_token_in_a_wrong_encoding_is_told_so() {
+    let valid = token(SECRET.as_bytes(), &json!({}));
+    let (message, signature) = valid.rsplit_once('.').unwrap();
+    let with = |header: Value, signature: &[u8]| {
+        let [header, signature] =
+            [header.to_string().as_bytes(), signature].map(|it| BASE64_URL_SAFE_NO_PAD.encode(it));
+        format!("{header}.{}.{signature}", message.split_once('.').unwrap().1)
+    };
+    for (token, expected) in [
+        (format!("{valid}="), BadEncoding::Padding),
+        (format!("Bearer {valid}"), BadEncoding::Bearer),
+        (format!("\"{valid}\""), BadEncoding::Surplus),
+        (format!("{message}.\n{signature}"), BadEncoding::Surplus),
+        (format!("{message}.+{}", &signature[1..]), BadEncoding::Alphabet),
+        (with(json!({"alg": "ES256"}), &[0x30; 71]), BadEncoding::DerSignature),
+        (with(json!({"alg": "HS256", "crit": ["b64"]}), &[0; 32]), BadEncoding::Extension),
+        (valid.clone() + &"A".repeat(8193 - valid.len()), BadEncoding::TooLarge),
+    ] {
+        assert_eq!(keys(SECRET).admit(&token, &blue()), Err(expected.into()), "{token}");
+    }
+    let raw = with(json!({"alg": "ES256"}), &[0x30; 64]);
+    assert_eq!(keys(P256).admit(&raw, &blue()), Err(AccessRefusal::Signature));
+}
+
+#[test]
+fn an_rsa_modulus_without_its_sign_byte_is_the_same_key() {
+    let body = String::from_iter(RSA.lines().filter(|line| !line.starts_with('-')));
+    let mut der = BASE64_STANDARD.decode(body).unwrap();
+    assert_eq!(der.remove(32), 0);
+    // The lengths of the whole, the bit string, the RSAPublicKey and the modulus.
+    [3, 22, 27, 31].into_iter().for_each(|at| der[at] -= 1);
+    let body = BASE64_STANDARD.encode(der);
+    let pem = format!("-----BEGIN PUBLIC KEY-----\n{body}\n-----END PUBLIC KEY-----");
+    assert_eq!(keys(&pem), keys(RSA));
+}
+
+#[test]
+fn random_secrets_of_the_usual_lengths_and_encodings_are_accepted() {
+    let mut random = crate::fuzz::TestRng::new();
+    for length in [24, 32, 48, 64, 128].repeat(20) {
+        let secrets =
+            [(); 8].map(|()| Vec::from_iter((0..length).map(|_| random.under(256) as u8)));
+        let hex = |bytes: &Vec<u8>| String::from_iter(bytes.iter().map(|it| format!("{it:02x}")));
+        for lines in [
+            secrets.each_ref().map(hex),
+            secrets.each_ref().map(|it| BASE64_STANDARD.encode(it)),
+            secrets.each_ref().map(|it| BASE64_URL_SAFE_NO_PAD.encode(it)),
+        ] {
+            let read = keys(&lines.join("\n"));
+            assert!(read.0.iter().map(|key| &key.bytes[..]).eq(lines.iter().map(String::as_bytes)));
+        }
+    }
+}
+
+#[test]
+fn fuzz_key_files() {
+    let corpus = [SECRET, PUBLIC, RSA, P256].map(|key| format!("# a\n{key}\n{OTHER}").into_bytes());
+    crate::fuzz::Target::new("key_file", 1 << 20).with(corpus).run(1000, |input, _| {
+        let text = String::from_utf8_lossy(input);
+        let Ok(keys) = parse(&text) else { return false };
+        let shown = text.lines().filter(|line| line.trim().starts_with("-----BEGIN")).count();
+        assert_eq!(keys.iter().filter(|key| key.algorithm != JwsAlgorithm::Hmac).count(), shown);
+        true
+    });
 }
 
 #[test]

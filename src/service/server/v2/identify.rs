@@ -12,7 +12,7 @@ use crate::{
         queue::Claim,
     },
     server::{
-        access_token::AccessRefusal,
+        access_token::{AccessRefusal, BadEncoding},
         notice::final_error_of,
         session::{Next, Session},
     },
@@ -160,6 +160,13 @@ impl Session {
         };
         self.server.metrics.access_tokens.with_label_values(&[outcome]).inc();
         access
+    }
+
+    /// Refuses a token whose ACCESS is too large to be read.
+    pub(super) async fn refuse_unread_token(&self) -> Next {
+        let why = AccessRefusal::from(BadEncoding::TooLarge);
+        self.server.metrics.access_tokens.with_label_values(&[why.as_str()]).inc();
+        self.send_final_error(BAD_ACCESS_TOKEN, &why.to_string()).await
     }
 
     /// Rejects a CONNECT whose IDENTIFY or promised ACCESS has not arrived in time. The network may

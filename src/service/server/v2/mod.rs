@@ -128,7 +128,7 @@ impl Session {
         while matches!(next, Next::Continue)
             && state.held.is_some()
             && state.may_read()
-            && let Some(found) = state.reader.next_object()
+            && let Some(found) = state.next_message()
         {
             next = Box::pin(self.handle_message(found, &mut state)).await;
         }
@@ -141,7 +141,7 @@ impl Session {
     async fn handle_buffered(&mut self, mut next: Next, state: &mut V2Session) -> Next {
         while matches!(next, Next::Continue)
             && state.may_read()
-            && let Some(found) = state.reader.next_object()
+            && let Some(found) = state.next_message()
         {
             next = Box::pin(self.handle_message(found, state)).await;
         }
@@ -345,6 +345,9 @@ impl Session {
             }
         }
         match request {
+            Err(error) if error.code == Code::TooLarge && state.awaits_token() => {
+                self.refuse_unread_token().await
+            }
             Err(error) => self.send_error(error).await,
             Ok(ClientMessage::Connect(connect)) => self.handle_connect(*connect, state).await,
             Ok(ClientMessage::Identify(identify)) => self.handle_identify(&identify, state).await,

@@ -22,7 +22,10 @@ use crate::{
         queue::{Claim, Queued},
     },
     server::{members::Subscription, reader::RequestReader},
-    wire::v2::{ClientMessage, Secret},
+    wire::{
+        Object, WireError,
+        v2::{ClientMessage, Secret},
+    },
 };
 
 /// What a protocol 2 session keeps in addition to its `Session`.
@@ -173,6 +176,17 @@ impl V2Session {
         let deadline = self.held.as_ref().map_or(clock::now() + IDENTIFY_TIMEOUT, |it| it.deadline);
         let held = HeldConnect { request, capabilities, signed, keys: None, token: None, deadline };
         self.held = Some(Box::new(held));
+    }
+
+    /// Returns whether a CONNECT waits for its ACCESS.
+    pub(super) fn awaits_token(&self) -> bool {
+        self.held.as_ref().is_some_and(|held| held.awaits_token())
+    }
+
+    /// Decodes the next message, or error, from the bytes that were received.
+    pub(super) fn next_message(&mut self) -> Option<Result<Object, WireError>> {
+        self.reader.await_access(self.awaits_token());
+        self.reader.next_object()
     }
 
     /// Wraps a command for the proposer's queue, so that a disconnect cancels neither the command

@@ -69,7 +69,7 @@ class _NodeBase:
           room. It needs `seats`.
         - `name` (up to 32 bytes of UTF-8) and `data` (up to 256 bytes) are shown to other members.
         - `token` is the shared token of a private room, of up to 128 bytes.
-        - `access_token` is a JWT from your back end, which admits one user to one room. Either
+        - `access_token` is your back end's JWT of up to 8 KiB, for one user and one room. Either
           token goes to a public address only with `emnets://`, or if the URL has `?insecure`.
         - `ca` is a PEM file of certificate authorities to trust for `emnets://`, instead of the
           system's.

@@ -11,17 +11,21 @@ use crate::{
     base::{
         clock::Instant,
         ids::MemberId,
-        limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE},
+        limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE, MESSAGE_BYTES_MAX},
         log::debug,
     },
-    client::core::{
-        channel::LinkRequest,
-        keys::{Certified, KeyAnswer, NodeKeys},
+    client::{
+        core::{
+            channel::LinkRequest,
+            keys::{Certified, KeyAnswer, NodeKeys},
+        },
+        event::Trouble,
     },
     wire::{
         certificate::MemberCertificate,
         identity::{NoCertificate, Welcome},
-        v2::{ClientMessage, client::Credentials},
+        room::BAD_ACCESS_TOKEN,
+        v2::{ClientMessage, Code, client::Credentials},
     },
 };
 
@@ -40,6 +44,8 @@ pub(super) struct SessionIdentity {
     /// The node's first token, while it waits for the next connection. The current one was opened
     /// without regard for a token, so it may cross a public network in plaintext.
     first_token: Option<String>,
+    /// Whether this connection has carried an ACCESS that is longer than other messages may be.
+    has_sent_large_token: bool,
     /// When a whole burst of requests is available again.
     rested_at: Instant,
 }
@@ -57,6 +63,7 @@ impl SessionIdentity {
             grace_ms: u16::try_from(grace.as_millis()).unwrap_or(u16::MAX),
             requested_at: VecDeque::new(),
             first_token: None,
+            has_sent_large_token: false,
             rested_at: now,
         }
     }
@@ -64,9 +71,24 @@ impl SessionIdentity {
     /// Forgets the requests of the previous connection, and completes the credentials of the next.
     pub(super) fn restart(&mut self, credentials: &mut Credentials) {
         self.requested_at.clear();
+        self.has_sent_large_token = false;
         if let Some(token) = self.first_token.take() {
             credentials.access_token = token;
         }
+    }
+
+    /// Turns a TOO_LARGE that the access token has caused into a refusal of that token, which a
+    /// member survives. An instance of 0.7.0 limits ACCESS like any other message.
+    pub(super) fn attribute(&self, trouble: Trouble) -> Trouble {
+        if !self.has_sent_large_token || Code::parse(&trouble.code) != Some(Code::TooLarge) {
+            return trouble;
+        }
+        let text = format!(
+            "the access token is too large for this instance ({}); its operator must upgrade it, \
+             or the back end must issue a shorter token",
+            trouble.text
+        );
+        Trouble { code: BAD_ACCESS_TOKEN.to_owned(), text, ..trouble }
     }
 }
 
@@ -80,7 +102,9 @@ impl ServiceClient {
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         identify.grace_ms = self.identity.grace_ms;
         self.identity.requested_at.push_back(self.now);
-        connect + &ClientMessage::Identify(identify).encode() + &credentials.access()
+        let access = credentials.access();
+        self.identity.has_sent_large_token |= access.trim_end().len() > MESSAGE_BYTES_MAX;
+        connect + &ClientMessage::Identify(identify).encode() + &access
     }
 
     /// Takes the token for the next CONNECT, which is due at once if the last one was refused.

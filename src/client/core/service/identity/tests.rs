@@ -134,6 +134,26 @@ fn a_first_token_waits_for_a_connection_that_is_opened_for_it() {
 }
 
 #[test]
+fn a_member_survives_an_instance_that_finds_its_token_too_large() {
+    let error = r#"{"msg":"ERROR","code":"TOO_LARGE","retry":false,"text":"4096 bytes at most"}"#;
+    for (length, is_to_blame) in [(4069, false), (4070, true)] {
+        let mut client = connected();
+        hear(&mut client, HELLO);
+        welcome(&mut client, OWN).unwrap();
+        client.set_access_token("x".repeat(length));
+        reconnect(&mut client);
+        // The error is about the token that was sent, whatever has replaced it since.
+        client.set_access_token("a.b.c".to_owned());
+        hear(&mut client, HELLO);
+        hear(&mut client, error);
+        let names_token = |it: &Trouble| it.is_about_access_token() && it.text.contains("token");
+        assert_eq!(client.status().trouble.is_some_and(|it| names_token(&it)), is_to_blame);
+        let has_ended = client.events.iter().any(|it| matches!(it, ServiceEvent::Refused(_)));
+        assert!(!(is_to_blame && has_ended));
+    }
+}
+
+#[test]
 fn requests_about_members_stay_within_the_limit_of_the_service() {
     let mut client = connected();
     hear(&mut client, HELLO);
