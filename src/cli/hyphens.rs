@@ -11,6 +11,14 @@ use emnetchain_service::config::near;
 /// its third server.
 const ORIGINAL_FLAGS: [&str; 3] = ["chain-addr", "dis-addr", "udp-addr"];
 
+/// A word with one hyphen that is neither a flag nor a flag's value.
+#[derive(Debug, thiserror::Error)]
+#[error("unknown argument {}{hint}", shorten(word))]
+pub(super) struct UnknownWord {
+    word: String,
+    hint: String,
+}
+
 /// Rewrites the command line into the form that clap parses. `-chain-addr` becomes `--chain-addr`.
 /// A value that begins with one hyphen is attached to its flag, as in `--reason=-1`. No value
 /// changes, and nothing after `--`.
@@ -20,7 +28,7 @@ const ORIGINAL_FLAGS: [&str; 3] = ["chain-addr", "dis-addr", "udp-addr"];
 pub(super) fn normalise(
     mut command: &Command,
     arguments: impl IntoIterator<Item = OsString>,
-) -> Result<Vec<OsString>, String> {
+) -> Result<Vec<OsString>, UnknownWord> {
     let mut arguments = arguments.into_iter();
     let mut result = Vec::from_iter(arguments.next());
     // The flag just before this argument, if it needs a value.
@@ -80,8 +88,7 @@ fn is_original_flag(command: &Command, word: &str) -> bool {
     ORIGINAL_FLAGS.contains(&name) && find(command, name).is_some()
 }
 
-/// Describes a word with one hyphen that is neither a flag nor a flag's value.
-fn refuse(command: &Command, word: &str) -> String {
+fn refuse(command: &Command, word: &str) -> UnknownWord {
     let name = word.split_once('=').map_or(word, |(name, _)| name);
     let names = command.get_arguments().filter_map(Arg::get_long).chain(["help", "version"]);
     let flags = Vec::from_iter(names.map(|name| format!("--{name}")));
@@ -91,7 +98,7 @@ fn refuse(command: &Command, word: &str) -> String {
     } else if hint.is_empty() {
         hint += "; see EMNetChain --help";
     }
-    format!("unknown argument {}{hint}", shorten(word))
+    UnknownWord { word: word.to_owned(), hint }
 }
 
 #[cfg(test)]
@@ -103,7 +110,7 @@ mod tests {
     use super::*;
     use crate::cli::args::Cli;
 
-    fn normalised(line: &str) -> Result<String, String> {
+    fn normalised(line: &str) -> Result<String, UnknownWord> {
         let words = std::iter::once("EMNetChain").chain(line.split(' ')).map(OsString::from);
         let words = normalise(&Cli::command(), words)?;
         Ok(words[1..].join(OsStr::new(" ")).into_string().unwrap())
@@ -119,7 +126,7 @@ mod tests {
             ("room ban g u --reason -chain-addr", "room ban g u --reason=-chain-addr"),
             ("chain ban --reason -Xy9 -- g -Xy9", "chain ban --reason=-Xy9 -- g -Xy9"),
         ] {
-            assert_eq!(normalised(line).as_deref(), Ok(expected));
+            assert_eq!(normalised(line).unwrap(), expected);
         }
     }
 
@@ -132,7 +139,7 @@ mod tests {
             "send u - --name - -- -file --from -x",
             "receive u d --from -Xy9 --from --Xy9",
         ] {
-            assert_eq!(normalised(line).as_deref(), Ok(line));
+            assert_eq!(normalised(line).unwrap(), line);
         }
     }
 
@@ -145,7 +152,10 @@ mod tests {
             ("room ban g -Xy9", "-Xy9; if it is not a flag, write `--` before it"),
             ("id -dis-addr", "-dis-addr; see EMNetChain --help"),
         ] {
-            assert_eq!(normalised(line), Err(format!("unknown argument {expected}")));
+            assert_eq!(
+                normalised(line).unwrap_err().to_string(),
+                format!("unknown argument {expected}")
+            );
         }
     }
 }

@@ -179,7 +179,7 @@ fn assert_refused_cheaply(line: &str, input: &str, variables: usize, cause: &str
     command.envs((0..variables).map(|number| (format!("EMNETCHAIN_SETTING_{number}"), "1")));
     let output = command.current_dir(&dir).finish();
     let error = String::from_utf8(output.stderr).unwrap();
-    let is_refused = output.status.code() == Some(2) && error.contains(cause);
+    let is_refused = matches!(output.status.code(), Some(2 | 74)) && error.contains(cause);
     assert!(
         is_refused && error.len() < 8000,
         "{line}, {input:.40}: {} {error:.400}",

@@ -5,7 +5,9 @@ use std::{fs, io, path::Path, sync::OnceLock};
 
 use toml::de::{DeTable, DeValue, Error as SyntaxError};
 
-use super::{Config, ConfigError, Key, Origin, ValueError, error::REPORTED_MAX, near};
+use super::{
+    Config, ConfigError, Key, Origin, ValueError, error::REPORTED_MAX, near, value::check_items,
+};
 use crate::platform::text::read_text_from;
 
 /// The largest configuration file, in MiB: a hundred times the size of the generated file.
@@ -113,7 +115,7 @@ fn text_of(key: &Key, value: &DeValue<'_>) -> Result<String, ValueError> {
         DeValue::Boolean(truth) => Ok(truth.to_string()),
         DeValue::Array(items) if key.is_list() && items.is_empty() => Ok("none".to_owned()),
         DeValue::Array(items) if key.is_list() => {
-            key.check_items(items.iter())?;
+            check_items(key, items.iter())?;
             let texts = items.iter().map(|item| {
                 let item = item.get_ref();
                 let wrong = || format!("an item of type {}; write strings", item.type_str());

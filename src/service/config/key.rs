@@ -1,6 +1,6 @@
 //! The properties of a configuration key, and the macro that declares the keys.
 
-use super::{Config, ValueError};
+use super::Config;
 
 /// The value of a key that is not set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,14 +81,6 @@ impl Key {
     /// Returns whether the flag may be repeated to give several values.
     pub fn is_list(&self) -> bool {
         self.items_max.is_some()
-    }
-
-    /// Checks that a list is within its limit, without reading past that limit.
-    pub(super) fn check_items(&self, mut items: impl Iterator) -> Result<(), ValueError> {
-        match self.items_max.filter(|most| items.nth(*most).is_some()) {
-            Some(most) => Err(ValueError(format!("the list may have {most} items at most"))),
-            None => Ok(()),
-        }
     }
 
     /// Returns its flag, without the dashes.

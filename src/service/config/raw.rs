@@ -13,6 +13,7 @@ use super::{
     Config, ConfigError, Key, Origin, Preset, Setting, ValueError, file, key,
     key::{ListenerProtocol, PathContent},
     spelling::canonical,
+    value::check_items,
 };
 use crate::{
     platform::{secrets::read_token, text::read_pem},
@@ -63,7 +64,7 @@ impl RawConfig {
                 return None;
             }
         };
-        match key.check_items(text.split(',')).and_then(|()| parse(text.trim())) {
+        match check_items(key, text.split(',')).and_then(|()| parse(text.trim())) {
             Ok(value) => Some(value),
             Err(why) => {
                 self.errors.push(ConfigError::BadValue { place, why: why.into() });
@@ -128,7 +129,7 @@ impl RawConfig {
     /// Returns the addresses of a listener, with their origin.
     fn addresses(&self, name: &str) -> impl Iterator<Item = (SocketAddr, Origin)> {
         let list = self.values.get(name);
-        let list = list.filter(|(place, text)| place.key().check_items(text.split(',')).is_ok());
+        let list = list.filter(|(place, text)| check_items(place.key(), text.split(',')).is_ok());
         list.into_iter().flat_map(|(place, text)| {
             // An address may be followed by `=CHAIN`.
             let addresses = text.split(',').filter_map(|text| text.split('=').next());

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::Key;
+use super::{Key, value::check_items};
 use crate::base::host_port;
 
 /// Returns whether a word switches something on or off; `None` for any other text.
@@ -27,7 +27,7 @@ pub(super) fn canonical(key: &Key, text: String) -> String {
     if let Some(keyword) = keyword {
         return keyword.to_owned();
     }
-    let is_short = key.check_items(text.split(',')).is_ok();
+    let is_short = check_items(key, text.split(',')).is_ok();
     let Some(port) = key.extras.port.filter(|_| is_short) else { return text };
     let portless = if key.extras.listens.is_some() { listen_ip } else { advertised_host };
     let complete = |item: &str| {

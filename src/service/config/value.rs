@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroUsize, ops::RangeInclusive, path::PathBuf, time::Duration};
 
-use super::ValueError;
+use super::{Key, ValueError};
 use crate::{
     base::ids::{ChainName, InstanceId},
     ops::http::{HttpAddr, access::Open},
@@ -34,6 +34,14 @@ pub trait Setting: Sized {
     /// # Errors
     /// If the text is invalid. The message gives the expected form.
     fn parse(text: &str) -> Result<Self, ValueError>;
+}
+
+/// Checks that the list of a key is within its limit, without reading past that limit.
+pub(super) fn check_items(key: &Key, mut items: impl Iterator) -> Result<(), ValueError> {
+    match key.items_max.filter(|most| items.nth(*most).is_some()) {
+        Some(most) => Err(ValueError(format!("the list may have {most} items at most"))),
+        None => Ok(()),
+    }
 }
 
 /// Checks that a value is within a range.
