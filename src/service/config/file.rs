@@ -75,16 +75,29 @@ pub(super) fn parse(path: &Path, text: &str) -> (Vec<(Origin, String)>, Vec<Conf
 fn parse_until_hopeless(text: &str) -> (&str, DeTable<'_>, Vec<SyntaxError>) {
     let mut bytes = FIRST_PART_BYTES;
     loop {
-        let part = &text[..text.floor_char_boundary(bytes)];
-        let (table, errors) = DeTable::parse_recoverable(part);
+        let part = first_part(text, bytes);
+        let (table, mut errors) = DeTable::parse_recoverable(part);
+        if part.len() < text.len() {
+            // The cut may have left an array or a string open.
+            let end = part.trim_end().len();
+            errors.retain(|error| error.span().is_none_or(|span| span.end < end));
+        }
         let table = table.into_inner();
         let surplus = table.iter().map(|(name, value)| surplus(name.get_ref(), value.get_ref()));
-        // Cutting a valid file causes a few errors too, hence the margin.
+        // With this margin, no error that the cut has caused can condemn a valid file.
         if part.len() == text.len() || errors.len() + surplus.sum::<usize>() > 2 * REPORTED_MAX {
             return (part, table, errors);
         }
         bytes *= 2;
     }
+}
+
+/// Returns the start of the text, up to this many bytes. It ends with a whole line, unless that
+/// would leave less than half.
+fn first_part(text: &str, bytes: usize) -> &str {
+    let part = &text[..text.floor_char_boundary(bytes)];
+    let end = part.rfind('\n').filter(|end| bytes < text.len() && *end > bytes / 2);
+    end.map_or(part, |end| &part[..=end])
 }
 
 /// Returns by how many values an entry exceeds what its key may have. An unknown key may have none.

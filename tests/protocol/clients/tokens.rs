@@ -186,7 +186,8 @@ async fn a_token_for_a_name_without_its_seats_is_told_both_rooms() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_of_8_kib_works_and_a_larger_one_is_refused_in_the_call() {
     let dir = TempDir::new().unwrap();
-    let mut stage = Stage::with(&["--access-keys-file", &keys_file(dir.path())]);
+    let keys = keys_file(dir.path());
+    let mut stage = Stage::with(&["--access-keys-file", &keys, "--udp-addr", "127.0.0.1:0"]);
     let token = |user, bytes| sign_padded(json!({"chain": "default", "sub": user}), bytes);
     let node = stage.join_with(|builder| builder.access_token(token("ada", 8192))).await;
     node.set_access_token(token("bob", 8192)).await.unwrap();
@@ -202,11 +203,12 @@ async fn a_token_of_8_kib_works_and_a_larger_one_is_refused_in_the_call() {
     stage.start_again();
     assert_eq!(node.members().await.unwrap()[0].user.as_deref(), Some("bob"));
 
+    let url = format!("emnet://{}?udp={}", stage.url, stage.service.address("EMUDP"));
     let file = dir.path().join("token");
     for (token, cause) in [(token("cy", 8192), ""), (large, "the access token has 8193 bytes")] {
         write_token(&file, &token);
         let mut doctor = Command::new(env!("CARGO_BIN_EXE_EMNetChain"));
-        let doctor = doctor.args(["doctor", &stage.url, "--join", "--access-token-file"]);
+        let doctor = doctor.args(["doctor", &url, "--join", "--access-token-file"]);
         let output = doctor.arg(&file).env_clear().finish();
         assert_eq!(output.status.success(), cause.is_empty(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
