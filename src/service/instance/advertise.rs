@@ -77,7 +77,9 @@ impl Advertiser {
         for (name, _) in others.iter().filter(|(_, addrs)| addrs.has_wildcard()) {
             lookups.push(async move {
                 let found = self.resolver.resolve(name).await;
-                let ips: Vec<_> = found.iter().map(|it| it.ip().to_canonical()).collect();
+                let mut ips: Vec<_> = found.iter().map(|it| it.ip().to_canonical()).collect();
+                // DNS rotates its answers, which must not count as a change.
+                ips.sort();
                 (!ips.is_empty()).then(|| (name.clone(), ips))
             });
         }
@@ -96,7 +98,11 @@ impl Advertiser {
         });
         let own = enabled(self.own.clone());
         let public_reflectors = public_reflectors(&self.relay.borrow(), &own.reflectors);
-        self.directory.send_replace(Directory { own, public_reflectors, others: others.collect() });
+        let new = Directory { own, public_reflectors, others: others.collect() };
+        // A change wakes every session.
+        if *self.directory.borrow() != new {
+            self.directory.send_replace(new);
+        }
     }
 }
 

@@ -65,6 +65,8 @@ struct State {
     is_closing: bool,
     /// Whether the FIN was sent.
     is_finished: bool,
+    /// See [`Connection::note_new_addresses`].
+    has_new_addresses: bool,
     /// The session's task, while it waits for a command.
     task: Option<Waker>,
     /// The queued signals of members. This is `None` once the last signal has been flushed.
@@ -242,6 +244,24 @@ impl Connection {
             state.commands = Vec::new(); // a waiting session keeps no buffer
         }
         Poll::Ready(command)
+    }
+
+    /// Notes that the addresses of the instances may have changed. This is no command, because only
+    /// a protocol 2 session cares, and other sessions end at any command that they do not expect.
+    pub(super) fn note_new_addresses(&self) {
+        let mut state = self.state();
+        state.has_new_addresses = true;
+        wake(state);
+    }
+
+    /// Polls for [`Self::note_new_addresses`]. Only the session's task may call this.
+    pub(super) fn poll_new_addresses(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.state();
+        if std::mem::take(&mut state.has_new_addresses) {
+            Poll::Ready(())
+        } else {
+            state.wait(context)
+        }
     }
 
     /// Waits for the next command. Cancel safe.

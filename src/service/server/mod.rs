@@ -328,6 +328,8 @@ impl Servers {
             let (reflector, phase) = (reflector.with_relay(self.relay.clone()), phase.clone());
             tasks.spawn_on(reflector.run(phase).map(Ok), &runtime);
         }
+        let sources = (self.directory.subscribe(), self.options.clone(), self.web.clone());
+        tasks.spawn(until_stopping(follow_addresses(sources, Arc::clone(outbox)), phase.clone()));
         let factory = SessionFactory::new(
             commands,
             Arc::clone(outbox),
@@ -346,6 +348,26 @@ impl Servers {
             tasks.spawn(Acceptor { listener, protocol, factory, phase: phase.clone() }.run());
         }
         tasks
+    }
+}
+
+/// Tells the sessions whenever a source of the advertised addresses changes. It never ends.
+async fn follow_addresses(
+    (mut directory, mut options, mut web): (
+        watch::Receiver<Directory>,
+        LiveOptions,
+        watch::Receiver<WebOptions>,
+    ),
+    outbox: Arc<Outbox>,
+) {
+    loop {
+        tokio::select! {
+            Ok(()) = directory.changed() => {}
+            Ok(()) = options.changed() => {}
+            Ok(()) = web.changed() => {}
+            else => std::future::pending().await,
+        }
+        outbox.note_new_addresses();
     }
 }
 

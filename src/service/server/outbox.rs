@@ -260,13 +260,16 @@ impl Outbox {
     /// Closes every session. Their requests stay pending in the registry, because the clients will
     /// reconnect to another instance.
     pub fn stop_all(&self) {
-        let connections: Vec<_> = self
-            .lock()
-            .connections
-            .iter()
-            .map(|(_, (_, connection))| Arc::clone(connection))
-            .collect();
-        connections.iter().for_each(|connection| connection.send_command(SessionCommand::Stop));
+        self.connections().iter().for_each(|it| it.send_command(SessionCommand::Stop));
+    }
+
+    /// Has every session check whether its client knows the current addresses of the instances.
+    pub(super) fn note_new_addresses(&self) {
+        self.connections().iter().for_each(|connection| connection.note_new_addresses());
+    }
+
+    fn connections(&self) -> Vec<Arc<Connection>> {
+        self.lock().connections.iter().map(|(_, (_, connection))| Arc::clone(connection)).collect()
     }
 
     /// Registers a connection until the result is dropped.

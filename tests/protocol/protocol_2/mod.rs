@@ -75,8 +75,14 @@ impl Talker {
         self.client.send(format!("{message}\n"));
     }
 
+    /// Skips the MOVE that only brings addresses, which a young cluster may still be learning.
     fn hear_any(&mut self) -> Value {
-        serde_json::from_str(&self.client.object()).unwrap()
+        loop {
+            let object: Value = serde_json::from_str(&self.client.object()).unwrap();
+            if object["msg"] != "MOVE" || object["within"] != 3600 {
+                return object;
+            }
+        }
     }
 
     /// The next message, which must be of this kind.

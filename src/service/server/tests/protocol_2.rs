@@ -257,6 +257,25 @@ async fn clients_are_told_where_to_go_when_the_instance_leaves_service() {
     );
 }
 
+#[tokio::test]
+async fn a_session_gets_each_new_list_of_instances_once() {
+    let bench = Bench::start(ServerOptions::default());
+    let (mut v2_client, mut plain) =
+        (V2Client::start(&bench, "{\"msg\":\"SING\",\"v\":2}\n").await, bench.chain().await);
+    let advertise = |servers: [&str; 2]| {
+        bench.options.send_modify(|it| it.client_servers = servers.map(String::from).into());
+    };
+    advertise(["a:1", "b:1"]);
+    let told = v2_client.hear().await;
+    assert_eq!((&told["msg"], &told["servers"][1]), (&"MOVE".into(), &"b:1".into()));
+    assert_eq!(told["within"], 3600);
+    advertise(["b:1", "a:1"]);
+    plain.write_all(b"{\"msg\":\"PING\",\"v\":2}\n").await.unwrap();
+    assert_eq!(plain.read_u8().await.unwrap(), b'{', "a silent connection has stayed open");
+    v2_client.say("{\"msg\":\"PING\"}\n").await;
+    assert_eq!(v2_client.hear().await["msg"], "PONG", "the order does not matter");
+}
+
 /// A CONNECT that is pipelined after a LEAVE registers the closing session again. Without a
 /// `Disconnect`, the registry would never end that session.
 #[tokio::test]

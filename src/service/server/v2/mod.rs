@@ -4,6 +4,7 @@
 //! Unlike the legacy protocols, protocol 2 reports errors to the client. An ERROR is always the
 //! last message before the connection closes.
 
+mod advertising;
 mod farewell;
 mod identify;
 mod member_limits;
@@ -48,7 +49,6 @@ use crate::{
         log,
         room::{Expulsion, MemberAction},
     },
-    net::directory::Route,
     registry::{
         AfterSend, CloseReason, Command, LinkSignal, PathReport, Registry, Serial, queue::Queued,
     },
@@ -92,6 +92,8 @@ enum V2Event {
     Broken,
     /// The instance is draining.
     Drained,
+    /// The addresses of the instances may have changed.
+    NewAddresses,
     /// A pushed page of the member list is left for the session to finish.
     Members,
     /// The instance's phase has changed, which may mean that it is draining.
@@ -119,7 +121,7 @@ impl Session {
         reader.expect_json();
         let mut state = Box::new(V2Session::new(reader));
         // The client may disconnect right after sending. Its message still applies.
-        let is_hello_sent = self.send_hello(&first).await;
+        let is_hello_sent = self.send_hello(&first, &mut state).await;
         let mut next = match first {
             WireEvent::Message(found) => self.handle_message(found, &mut state).await,
             WireEvent::RejectedV2(error) => self.send_error(error.into()).await,
@@ -217,6 +219,9 @@ impl Session {
             biased;
             command = self.connection.next_command() => V2Event::Command(command),
             _ = poll_fn(|context| self.connection.poll_signals(context)) => V2Event::Broken,
+            () = poll_fn(|context| self.connection.poll_new_addresses(context)) => {
+                V2Event::NewAddresses
+            }
             Ok(()) = phase.changed() => V2Event::PhaseChanged,
             result = readable(self.connection.stream()), if may_read => match result {
                 Ok(()) => V2Event::Readable,
@@ -236,6 +241,7 @@ impl Session {
                 state.is_moved = true;
                 Box::pin(self.send_move(MOVE_WITHIN)).await
             }
+            V2Event::NewAddresses => Box::pin(self.update_servers(state)).await,
             V2Event::Members => Box::pin(self.finish_push(state)).await,
             V2Event::Readable => {
                 match receive(&self.connection, |bytes| state.reader.push(bytes)) {
@@ -494,7 +500,7 @@ impl Session {
     }
 
     /// Sends HELLO, which confirms the capabilities that the first message has announced.
-    async fn send_hello(&self, first: &WireEvent) -> bool {
+    async fn send_hello(&self, first: &WireEvent, state: &mut V2Session) -> bool {
         let caps = match first {
             WireEvent::Message(Ok(first)) => capability::confirmed(first),
             WireEvent::Message(Err(_)) | WireEvent::RejectedV2(_) => None,
@@ -502,38 +508,10 @@ impl Session {
         let receipts = caps.as_ref().is_some_and(|caps| caps.contains(&capability::IDENTITY));
         let (ping, seen) = (self.server.options.borrow().ping.as_secs(), Some(self.permit.from()));
         let (servers, udp) = self.advertised();
+        state.servers_digest = advertising::digest_of(&servers);
         let hello =
             ServerMessage::Hello { v: v2::VERSION, ping, seen, servers, udp, caps, receipts };
         matches!(self.send_message(&hello).await, Next::Continue)
-    }
-
-    /// Sends the client to another instance.
-    async fn send_move(&self, within: Duration) -> Next {
-        self.server.metrics.v2_moves.inc();
-        let (servers, _) = self.advertised();
-        self.send_message(&ServerMessage::Move { servers, within: within.as_secs() }).await
-    }
-
-    /// Returns the chain servers and the STUN servers for this client.
-    /// Configured addresses take precedence over discovered addresses.
-    fn advertised(&self) -> (Vec<String>, Vec<String>) {
-        let route =
-            Route { client: self.permit.from(), local: self.connection.stream().local_ip() };
-        let (options, directory) = (self.server.options.borrow(), self.server.directory.borrow());
-        let (stream, web) = (self.connection.web(), self.server.web.borrow());
-        let servers = match options.client_servers.as_slice() {
-            // The instances' own addresses would make a page bypass its proxy.
-            _ if stream.is_proxied() || (stream.is_websocket() && !web.urls.is_empty()) => {
-                web.urls.iter().map(ToString::to_string).collect()
-            }
-            [] => directory.servers(route, &self.server.chain),
-            configured => configured.to_vec(),
-        };
-        let reflectors = match options.client_reflectors.as_slice() {
-            [] => directory.reflectors(route),
-            configured => configured.to_vec(),
-        };
-        (servers, reflectors)
     }
 
     /// Counts a rejection and sends its error.

@@ -56,6 +56,8 @@ pub(super) struct V2Session {
     pub(super) is_sent_away: bool,
     /// Whether it was sent MOVE because other instances have fewer sessions.
     pub(super) is_rebalanced: bool,
+    /// The hash of the list of instances that the client has.
+    pub(super) servers_digest: u32,
     /// The PINGs since WELCOME, up to 255.
     pub(super) pings: u8,
     pub(super) progress: Option<Box<ProgressCheck>>,
@@ -154,6 +156,7 @@ impl V2Session {
             is_moved: false,
             is_sent_away: false,
             is_rebalanced: false,
+            servers_digest: 0,
             pings: 0,
             progress: None,
             held: None,

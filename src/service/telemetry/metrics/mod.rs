@@ -337,7 +337,8 @@ metrics! {
     /// reconnect.
     v2_disconnects_deferred: IntCounter = "emnetchain_v2_disconnects_deferred_total";
     /// MOVE messages sent, which ask a client to use another instance: this instance is draining,
-    /// cannot reach a leader, or has more sessions than the other instances.
+    /// cannot reach a leader, or has more sessions than the other instances; or the list of
+    /// instances has changed.
     v2_moves: IntCounter = "emnetchain_v2_moves_total";
     /// Protocol 2 ERROR messages sent, by their code, such as `BAD_ADDRESS`.
     v2_errors: IntCounterVec = "emnetchain_v2_errors_total" ["code"];

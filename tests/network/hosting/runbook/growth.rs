@@ -12,6 +12,7 @@ use emnetchain_common::base::clock;
 use super::{MEMBERS, assert_same_links, cluster_id, expect_voters, section, status};
 use crate::{
     hosted::{Hosted, INSTANCES},
+    links::node::Node,
     manual::{blocks, page},
     support::{
         Client, chain, eventually,
@@ -104,7 +105,8 @@ fn watch_catching_up(hosted: &Hosted, id: u8) {
     }
 }
 
-fn grow(hosted: &mut Hosted) {
+/// Follows the page, and calls `after_restart` before it adds the instances.
+fn grow(hosted: &mut Hosted, after_restart: impl FnOnce(&Hosted)) {
     let [prepare, certify, listen, add, promote] = blocks(&page(PAGE), "shell");
     let cluster = cluster_id(hosted);
     [2, 3].into_iter().for_each(|id| hosted.add_host(id));
@@ -112,6 +114,7 @@ fn grow(hosted: &mut Hosted) {
     assert!(hosted.follow(1, &prepare).contains(&format!("cluster   {cluster}\n")));
     hosted.run_in_checkout(&certify.replace("CLUSTER", &cluster));
     hosted.follow(1, &listen.replace("CLUSTER", &cluster));
+    after_restart(hosted);
     hosted.follow(1, &add);
     let began = clock::now();
     for id in [2, 3] {
@@ -120,7 +123,7 @@ fn grow(hosted: &mut Hosted) {
     [2, 3].into_iter().for_each(|id| watch_catching_up(hosted, id));
     hosted.follow(1, &promote);
     expect_voters(hosted, &[1, 2, 3]);
-    eprintln!("=> with {ROOMS} states, all three serve after {:.1?}", clock::now() - began);
+    eprintln!("=> all three serve after {:.1?}", clock::now() - began);
     hosted.net.name(&INSTANCES);
 }
 
@@ -137,7 +140,7 @@ fn one_server_grows_into_a_cluster_that_survives_failures() {
     );
     assert_serves(&hosted, &[1], 0);
 
-    grow(&mut hosted);
+    grow(&mut hosted, |_| {});
     assert_serves(&hosted, &INSTANCES, 1);
 
     let leader = eventually("there is a leader", || status(&hosted, 1)["leader"].as_u64());
@@ -155,6 +158,40 @@ fn one_server_grows_into_a_cluster_that_survives_failures() {
     expect_voters(&hosted, &[1, 2, 3]);
     assert_serves(&hosted, &INSTANCES, 3);
     for_each_room(&hosted, THIN, r#"[ "$(EMNetChain room state $room)" = "$(cat $state)" ]"#);
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq"]
+fn members_that_joined_one_server_by_its_address_outlive_it() {
+    let mut hosted = Hosted::single_server(&[]);
+    let url = format!("emnet://{}", hosted.net.ip(1));
+    let start = |hosted: &mut Hosted, site, url: &str| {
+        hosted.add_client(site, Access::Home);
+        let mut node = Node::start(hosted.net.host(site), &[url, "--members"]);
+        node.wait_joined().expect("it joins");
+        node
+    };
+    let mut members = [CLIENTS, CLIENTS + 1].map(|site| start(&mut hosted, site, &url));
+    grow(&mut hosted, |hosted| {
+        // Otherwise the members could return late enough to find the new instances in HELLO.
+        eventually("both have resumed", || {
+            (hosted.metric(1, "v2_resumes_total") >= 2.0).then_some(())
+        });
+    });
+    hosted.kill(1);
+    eventually("both have resumed elsewhere", || {
+        let resumes = [2, 3].map(|id| hosted.metric(id, "v2_resumes_total"));
+        (resumes.iter().sum::<f64>() >= 2.0).then_some(())
+    });
+    let mut newcomer = start(&mut hosted, CLIENTS + 2, SERVICE_NAME);
+    let line = newcomer.say("");
+    for member in &mut members {
+        assert!(member.hear(&line).is_some(), "{:#?}", member.events());
+        let events = member.events();
+        assert!(events.iter().all(|(_, event)| event["event"] != "left"), "{events:#?}");
+        let (_, host) = events.iter().find(|(_, event)| event["event"] == "host").unwrap();
+        assert!(newcomer.wait_for(|event| event == host).is_some(), "the host keeps its epoch");
+    }
 }
 
 #[test]
