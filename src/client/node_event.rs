@@ -55,10 +55,11 @@ pub enum NodeEvent {
     Unreached {
         /// The recipient.
         to: MemberId,
-        /// The number of messages since the last `Unreached` for this recipient.
+        /// The number of messages. A final event may count messages of an earlier event again.
         messages: u64,
-        /// True if the recipient has left, or never was in the chain. If false, the recipient is
-        /// absent, and still gets the messages if it returns within 30 seconds.
+        /// True if the messages will not arrive: the recipient has left, has restarted, has stayed
+        /// away, or never was in the room. If false, they still arrive if the recipient returns
+        /// within 30 seconds, and otherwise a final event follows.
         is_final: bool,
     },
     /// A link to a neighbour is established.

@@ -181,6 +181,7 @@ impl Messaging {
         let mut reliable = ReliableDelivery::new(keys, rng, now);
         reliable.transport.logs.limits.message = options.message_bytes_max;
         reliable.transport.logs.is_receiving = options.is_receiving;
+        reliable.transport.logs.outcomes().is_watched = options.is_watching;
         Self {
             options,
             sides: Sides([NodeSide::new(now), NodeSide::new(now)]),

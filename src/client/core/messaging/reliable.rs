@@ -172,6 +172,7 @@ impl ReliableDelivery {
     /// Moves this node's waiting messages into its log or into their recipients' queues, as far as
     /// those have room. Nothing is written to a link yet.
     pub(super) fn admit(&mut self, links: &mut impl FrameLinks) {
+        self.sending.follow_unreached(&mut self.transport);
         // A broken side makes entries stable at once, which may free the flow-control window for
         // more entries. So repeat until no more messages become stable.
         loop {

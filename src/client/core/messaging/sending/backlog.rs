@@ -222,9 +222,9 @@ impl OutgoingMessages {
                 logs.outcomes().count_not_confirmed(member);
             }
         }
-        if cause == DropCause::Left {
-            logs.outcomes().notify_unreached(member, dropped.len() as u64, true);
-        }
+        // The log reports no auxiliary message, so one that a flush has counted is reported here.
+        let given_up = dropped.len() as u64 + u64::from(is_auxiliary);
+        logs.outcomes().notify_unreached(member, given_up, true);
         let withdrawal = encode_withdrawal(member, order.number);
         logs.send(WaitingMessage { is_auxiliary, ..auxiliary(to, withdrawal.clone(), since) });
         // A barrier may wait for these messages at a process that is not owed that entry. A

@@ -16,6 +16,7 @@ mod flush;
 mod probe;
 mod recipient;
 mod transfer;
+mod unreached;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,7 +24,10 @@ use std::{
 };
 
 pub(crate) use self::flush::RecipientFlush;
-use self::recipient::{AddressedMessage, RecipientQueue};
+use self::{
+    recipient::{AddressedMessage, RecipientQueue},
+    unreached::UnreachedWatch,
+};
 use super::{
     clock::LocalTime, logs::WaitingMessage, timing::TRANSFER_TIME_MAX, transport::MessageTransport,
 };
@@ -107,6 +111,7 @@ pub(super) struct OutgoingMessages {
     /// Translates a flush mark into a log length. Each pair has the number of a recently logged
     /// message, and the log's length up to that message. Both values rise from pair to pair.
     logged: VecDeque<(MessageNumber, LogLength)>,
+    unreached: UnreachedWatch,
 }
 
 impl OutgoingMessages {
@@ -271,7 +276,7 @@ impl OutgoingMessages {
     /// at `tick` at the latest, and so is a flush that waits for an absent recipient.
     pub(super) fn deadlines(&self, tick: LocalTime) -> impl Iterator<Item = Option<LocalTime>> {
         let queues = self.active_queues().flat_map(move |queue| [Some(tick), queue.wake_at]);
-        queues.chain([self.awaited_until.map(|until| until.min(tick))])
+        queues.chain([self.awaited_until.map(|until| until.min(tick)), self.unreached.due_at])
     }
 
     /// Returns how many messages the application has sent so far. A flush that begins now waits for

@@ -143,11 +143,17 @@ impl BacklogState {
     }
 
     pub(super) fn send_probe(&mut self, to: MemberId, date: LocalTime, logs: &mut ChainLogs) {
-        self.probe = Some((logs.accepted().0, logs.now()));
-        logs.send(auxiliary(Some(to), encode_probe(), date));
-        // A barrier for nobody keeps the next envelope from being taken for the probe's rest.
-        logs.send(auxiliary(None, encode_barrier(&[(ADDRESSEE_MAX, MessageNumber(0))]), date));
+        self.probe = Some((send_probe(to, date, logs), logs.now()));
     }
+}
+
+/// Logs a probe, and returns its number.
+pub(super) fn send_probe(to: MemberId, date: LocalTime, logs: &mut ChainLogs) -> u64 {
+    let number = logs.accepted().0;
+    logs.send(auxiliary(Some(to), encode_probe(), date));
+    // A barrier for nobody keeps the next envelope from being taken for the probe's rest.
+    logs.send(auxiliary(None, encode_barrier(&[(ADDRESSEE_MAX, MessageNumber(0))]), date));
+    number
 }
 
 /// Returns an envelope for one member, or a barrier, that is not one of the application's messages.

@@ -31,6 +31,7 @@ mod simulation;
 #[cfg(feature = "extra-tests")]
 mod spoilt;
 mod stepwise;
+mod verdicts;
 mod wiretap;
 
 use std::{collections::BTreeMap, env, ops::Range, panic};

@@ -120,6 +120,11 @@ pub(crate) struct Outcomes {
     /// Since when the first of `questions` has been waiting for the service's answer.
     waiting_since: LocalTime,
     notices: VecDeque<NodeEvent>,
+    /// Whether the application reads the notices.
+    pub(crate) is_watched: bool,
+    /// The recipient of each message that a notice has called unreached for now, and the time of
+    /// that notice. Unlike in `unmet`, the message stays here after a flush has reported it.
+    awaited: BTreeMap<LogOffset, (MemberId, LocalTime)>,
     /// The numbers of recent log messages that the protocol made, such as barriers. They are left
     /// out of all counts, because the application did not send them.
     auxiliary: BTreeSet<u64>,
@@ -275,6 +280,7 @@ impl Outcomes {
     /// from an absence and gets the message from the history.
     pub(super) fn handle_receipt(&mut self, position: LogOffset) {
         self.unmet.remove(&position);
+        self.awaited.remove(&position);
         if self.auxiliary.contains(&position.message()) {
             self.received.insert(position.message());
             if self.received.len() > 4 * RECIPIENTS_MAX {
@@ -299,12 +305,44 @@ impl Outcomes {
         let Some(at) = self.questions.iter().position(|it| it.0 == to) else { return };
         let Some((_, first)) = self.questions.remove(at) else { return };
         self.waiting_since = now;
-        let messages = self.unmet.range(first..).filter(|it| it.1.0 == to).count() as u64;
+        let mut messages = 0;
+        for (position, _) in self.unmet.range(first..).filter(|it| it.1.0 == to) {
+            messages += 1;
+            if left.is_none() && self.is_watched && self.awaited.len() < UNMET_MAX {
+                self.awaited.insert(*position, (to, now));
+            }
+        }
         self.notify_unreached(to, messages, left.is_some());
         let Some(expected_until) = left else { return };
         for (_, (_, date)) in Vec::from_iter(self.unmet.extract_if(.., |_, it| it.0 == to)) {
             self.count_not_received(to, date < expected_until);
         }
+    }
+
+    pub(crate) fn has_awaited(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    /// Returns the recipients of the messages whose notice was not final, and that have no receipt.
+    pub(crate) fn awaited_recipients(&self) -> BTreeSet<MemberId> {
+        let mut recipients = BTreeSet::new();
+        self.awaited.values().for_each(|(to, _)| _ = recipients.insert(*to));
+        recipients
+    }
+
+    /// Queues a final notice for some of those messages. `is_hopeless` selects them by recipient,
+    /// number and the time of the first notice.
+    pub(crate) fn give_up_awaited(
+        &mut self,
+        is_hopeless: impl Fn(MemberId, u64, LocalTime) -> bool,
+    ) {
+        let mut counts = BTreeMap::<MemberId, u64>::new();
+        for (_, (to, _)) in
+            self.awaited.extract_if(.., |at, it| is_hopeless(it.0, at.message(), it.1))
+        {
+            *counts.entry(to).or_default() += 1;
+        }
+        counts.into_iter().for_each(|(to, messages)| self.notify_unreached(to, messages, true));
     }
 
     pub(super) fn deadline(&self) -> Option<LocalTime> {
