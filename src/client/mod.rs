@@ -136,7 +136,7 @@ pub enum JoinFailed {
     /// `HTTPS_PROXY` is set, every DNS failure is retried, because the proxy may know the name.
     #[error("cannot resolve {}", shorten(host))]
     Name {
-        /// The host of the URL.
+        /// The host of the URL, or the hosts of a list with commas between them.
         host: String,
         /// The underlying error.
         source: std::io::Error,

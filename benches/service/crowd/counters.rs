@@ -48,11 +48,11 @@ impl Counters {
 }
 
 /// Returns the error code, or else the text without the leading address and the trailing advice,
-/// such as "sent no WELCOME in time".
+/// such as "it sent no WELCOME in time".
 fn kind(trouble: &Trouble) -> &str {
     if !trouble.code.is_empty() {
         return &trouble.code;
     }
-    let (_, text) = trouble.text.split_once(' ').unwrap_or_default();
+    let (_, text) = trouble.text.split_once(": ").unwrap_or_default();
     text.split([':', ';']).next().unwrap_or(text)
 }

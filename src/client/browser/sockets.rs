@@ -67,6 +67,8 @@ enum SocketPurpose {
 struct SessionDial {
     connection: ConnectionId,
     remaining: VecDeque<WebSocketUrl>,
+    /// The URLs that did not open, as the error names them.
+    failed: String,
     tried: Vec<SocketAddr>,
     is_only_url: bool,
     deadline: Instant,
@@ -86,18 +88,23 @@ impl PageSockets {
         Self { directory, sockets: BTreeMap::new(), last_id: 0, failed_rounds: 0 }
     }
 
+    /// Returns false if all URLs are skipped.
     pub(super) fn connect(
         &mut self,
         connection: ConnectionId,
         tried: Vec<SocketAddr>,
+        skipped: &[SocketAddr],
         has_token: bool,
         request: String,
-    ) {
-        let remaining = VecDeque::from(self.directory.candidates(&tried, has_token));
-        let (is_only_url, deadline) = (remaining.len() == 1, clock::now());
-        let decoder = Decoder::new(Dialect::Json);
-        let dial = SessionDial { connection, remaining, tried, is_only_url, deadline, decoder };
-        self.dial_next(Box::new(dial), request.into_bytes());
+    ) -> bool {
+        let mut urls = self.directory.candidates(&tried, has_token);
+        let (is_only_url, deadline) = (urls.len() == 1, clock::now());
+        urls.retain(|url| !skipped.contains(&address_of(url)));
+        let (remaining, failed, decoder) =
+            (urls.into(), String::new(), Decoder::new(Dialect::Json));
+        let dial =
+            SessionDial { connection, remaining, failed, tried, is_only_url, deadline, decoder };
+        self.dial_next(Box::new(dial), request.into_bytes())
     }
 
     /// Returns false if no URL is left.
@@ -213,7 +220,8 @@ impl PageSockets {
         // A browser delays handshakes, so a slow line is presumed until HELLO gives a sample.
         let (connection, at) = (dial.connection, address_of(&socket.url));
         let handshake = HANDSHAKE_TIMEOUT.first / 3;
-        driver.handle(Input::Connected { connection, at, alternatives, handshake });
+        let name = socket.url.to_string();
+        driver.handle(Input::Connected { connection, at, name, alternatives, handshake });
     }
 
     pub(super) fn handle_received(&mut self, id: u32, mut bytes: &[u8], driver: &mut NodeDriver) {
@@ -241,7 +249,7 @@ impl PageSockets {
     ) {
         let Some(socket) = self.sockets.remove(&id) else { return };
         let PageSocket { url, phase, unsent, .. } = socket;
-        let dial = match socket.purpose {
+        let mut dial = match socket.purpose {
             SocketPurpose::Relay(channel) => {
                 let why = format!("the WebSocket to {url} has closed");
                 return driver.handle(Input::RelayClosed { channel, why });
@@ -249,6 +257,10 @@ impl PageSockets {
             SocketPurpose::Session(dial) => dial,
         };
         let (connection, is_open) = (dial.connection, phase == SocketPhase::Open);
+        // Node.js gives the reason why a handshake has failed, but a browser never does.
+        let colon = if reason.is_empty() { "" } else { ": " };
+        let failed = format!("{}{url}{colon}{}", dial.failed, plain(reason));
+        dial.failed = format!("{failed}, or to ");
         // The browser's policy may forbid only some of the URLs.
         if !is_open && self.dial_next(dial, unsent) {
             return;
@@ -260,13 +272,10 @@ impl PageSockets {
         } else if is_open {
             driver.handle(Input::Disconnected { connection, why: None });
         } else {
-            // Node.js gives the reason why a handshake has failed, but a browser never does.
-            let why = if reason.is_empty() {
-                format!("; if the service runs there, `EMNetChain doctor {url}` says why")
-            } else {
-                format!(": {}", plain(reason))
-            };
-            let text = format!("cannot open a WebSocket to {url}{why}");
+            let mut text = format!("cannot open a WebSocket to {failed}");
+            if reason.is_empty() {
+                text += &format!("; if the service runs there, `EMNetChain doctor {url}` says why");
+            }
             driver.handle(Input::Rejected { connection, trouble: Trouble::new(text) });
         }
     }

@@ -104,8 +104,11 @@ impl<Io: PageIo> PageTask<Io> {
     fn execute(&mut self, action: Action) {
         let Self { driver, sockets, io, .. } = self;
         match action {
-            Action::Connect { connection, tried, has_token, request, .. } => {
-                sockets.connect(connection, tried, has_token, request);
+            Action::Connect { connection, tried, skipped, has_token, request, .. } => {
+                if !sockets.connect(connection, tried, &skipped, has_token, request) {
+                    driver.handle(Input::Disconnected { connection, why: None });
+                    self.has_result = true;
+                }
             }
             Action::Write { connection, request } => {
                 sockets.write(sockets.of_session(connection), request.as_bytes(), io);

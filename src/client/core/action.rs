@@ -25,6 +25,9 @@ pub(crate) enum Action {
         connection: ConnectionId,
         to: Vec<HostPort>,
         tried: Vec<SocketAddr>,
+        /// The addresses not to dial.
+        skipped: Vec<SocketAddr>,
+        /// The IP family to prefer.
         is_v4: bool,
         /// Whether this or a later request on the connection may contain a token.
         has_token: bool,

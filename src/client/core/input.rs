@@ -30,16 +30,16 @@ pub(crate) enum Input<'a> {
     Datagram { socket: SocketId, from: SocketAddr, bytes: &'a [u8] },
     /// The handshake of TLS or WebSocket failed.
     Rejected { connection: ConnectionId, trouble: Trouble },
-    /// A connection has ended. `why` is set if it was never established.
+    /// A connection has ended. `why` names the URLs that did not accept it, except skipped ones.
     Disconnected { connection: ConnectionId, why: Option<String> },
     /// The application closes the node, which may flush for `linger`.
     Close { mode: CloseMode, linger: Duration },
-    /// The service accepts connections in this address family only.
-    OnlyFamily { is_v4: bool },
     /// A connection to the service is established. Opening it took `handshake`.
     Connected {
         connection: ConnectionId,
         at: SocketAddr,
+        /// The URL, or the host and port, that led to `at`.
+        name: String,
         alternatives: Alternatives,
         handshake: Duration,
     },
@@ -51,7 +51,7 @@ pub(crate) enum Input<'a> {
     Received { connection: ConnectionId, decoded: Result<Object, WireError> },
     /// The application sends a message to a neighbour.
     ToNeighbour { part: Part, bytes: Vec<u8> },
-    /// The result of `Action::Discover`.
+    /// The result of `Action::Discover`. An error names the service's hosts.
     Discovered(io::Result<ServiceRoute>),
     /// The host's own addresses, found with each `Action::Discover`.
     Interfaces(Vec<IpAddr>),

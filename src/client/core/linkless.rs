@@ -51,8 +51,8 @@ impl LinklessCore {
         let service = &mut self.service;
         service.set_time(now);
         match input {
-            Input::Connected { connection, at, alternatives, handshake } => {
-                service.handle_connected(connection, at, alternatives, handshake);
+            Input::Connected { connection, at, name, alternatives, handshake } => {
+                service.handle_connected(connection, (at, name), alternatives, handshake);
             }
             Input::Secured(connection) => service.handle_secured(connection),
             Input::Received { connection, decoded } => {
@@ -62,7 +62,6 @@ impl LinklessCore {
                 service.handle_rejection(connection, trouble);
             }
             Input::Disconnected { connection, why } => service.handle_disconnected(connection, why),
-            Input::OnlyFamily { is_v4 } => service.prefer_family(is_v4),
             Input::Discovered(route) => service.handle_discovered(route),
             // Ignoring a new input of the dialler would make the load differ from real nodes.
             other => unreachable!("a node without links does not handle {other:?}"),

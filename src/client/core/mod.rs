@@ -152,8 +152,8 @@ impl Core {
             }
             Input::RelayReceived { channel, bytes } => links.handle_relay_bytes(channel, bytes),
             Input::RelayClosed { channel, why } => links.handle_relay_closed(channel, &why),
-            Input::Connected { connection, at, alternatives, handshake } => {
-                service.handle_connected(connection, at, alternatives, handshake);
+            Input::Connected { connection, at, name, alternatives, handshake } => {
+                service.handle_connected(connection, (at, name), alternatives, handshake);
             }
             Input::Secured(connection) => service.handle_secured(connection),
             Input::Received { connection, decoded } => {
@@ -165,7 +165,6 @@ impl Core {
                 service.handle_rejection(connection, trouble)
             }
             Input::Disconnected { connection, why } => service.handle_disconnected(connection, why),
-            Input::OnlyFamily { is_v4 } => service.prefer_family(is_v4),
             Input::Rebound { socket, port } => service.handle_rebound(socket, port),
             Input::Discovered(route) => service.handle_discovered(route),
             Input::Interfaces(interfaces) => service.set_interfaces(interfaces),

@@ -2,6 +2,7 @@
 //! addresses and then relays messages to and from the core.
 
 use std::{
+    fmt,
     io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -24,7 +25,11 @@ use crate::{
         plaintext::{NeedsTls, PlaintextSecret},
     },
     client::{
-        core::{Input, action::ConnectionId, service::Alternatives},
+        core::{
+            Input,
+            action::ConnectionId,
+            service::{Alternatives, list_failures},
+        },
         event::Trouble,
         url::{ADDRESSES_MAX, HostPort},
     },
@@ -34,7 +39,7 @@ use crate::{
 /// The further wait for DNS once the proxy is tried, which can resolve the name itself.
 const PROXIED_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// All addresses are dialled within this time, however many of them are unreachable.
+/// All addresses of one IP family are dialled within this time, however many are unreachable.
 const STAGGER_TOTAL: Duration = Duration::from_secs(1);
 
 /// Delay before the next address is dialled in parallel (RFC 8305, 5).
@@ -50,9 +55,11 @@ pub(super) struct Destination {
     pub(super) to: Vec<HostPort>,
     /// Addresses that have already failed. They are tried last, in this order.
     pub(super) tried: Vec<SocketAddr>,
+    /// Addresses that are not dialled.
+    pub(super) skipped: Vec<SocketAddr>,
     pub(super) resolver: Resolver,
-    /// The address family of the node's UDP sockets. The service compares them with the
-    /// connection's source address.
+    /// The IP family of the addresses that the node announces. It comes first, because the service
+    /// can verify them only against a source address of that family.
     pub(super) is_v4: bool,
     /// Set if the connection uses TLS.
     pub(super) tls: Option<TlsClient>,
@@ -68,12 +75,27 @@ pub(super) struct Dialled {
     pub(super) at: SocketAddr,
     /// The name that the instance's certificate must match.
     pub(super) host: String,
+    /// The host and port that led to `at`.
+    pub(super) name: String,
     pub(super) alternatives: Alternatives,
     /// How long it took to open, which is a round trip.
     pub(super) handshake: Duration,
-    /// Whether the addresses of the node's own family have all failed.
-    is_fallback: bool,
 }
+
+/// The errors of all addresses of a race, the most telling last.
+#[derive(Debug)]
+struct RaceFailure(Vec<(SocketAddr, io::Error)>);
+
+impl fmt::Display for RaceFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.last() {
+            Some((_, error)) => error.fmt(f),
+            None => f.write_str("it has no other address"),
+        }
+    }
+}
+
+impl std::error::Error for RaceFailure {}
 
 /// A TCP handshake, which may begin before its request is known. Dropping it ends it.
 pub(super) struct PendingDial {
@@ -91,8 +113,9 @@ impl PendingDial {
     }
 
     pub(super) fn is_for(&self, wanted: &Destination) -> bool {
-        let Destination { to, tried, is_v4, secret, .. } = &self.destination;
-        (to, tried, *is_v4, *secret) == (&wanted.to, &wanted.tried, wanted.is_v4, wanted.secret)
+        let Destination { to, tried, skipped, is_v4, secret, .. } = &self.destination;
+        (to, tried, skipped) == (&wanted.to, &wanted.tried, &wanted.skipped)
+            && (*is_v4, *secret) == (wanted.is_v4, wanted.secret)
     }
 }
 
@@ -106,16 +129,10 @@ pub(super) async fn run_connection(
 ) {
     let dialled = task.join_next().await.expect("it has one task");
     let why = match dialled.unwrap_or_else(|error| Err(error.into())) {
-        Ok(Dialled { at, is_fallback: true, .. }) => {
-            // The request names sockets of the wrong family, so it is not sent.
-            let _ = reports.send(Input::OnlyFamily { is_v4: at.is_ipv4() }).await;
-            let version = if destination.is_v4 { 6 } else { 4 };
-            Some(format!("{} only answers over IPv{version}", destination.to[0]))
-        }
-        Ok(Dialled { stream, at, host, alternatives, handshake, .. }) => {
+        Ok(Dialled { stream, at, host, name, alternatives, handshake }) => {
             // Sending only fails if the node has stopped, which also aborts this task.
-            let _ =
-                reports.send(Input::Connected { connection, at, alternatives, handshake }).await;
+            let connected = Input::Connected { connection, at, name, alternatives, handshake };
+            let _ = reports.send(connected).await;
             // An IO error is handled like a normal close: the core reconnects.
             match destination.tls {
                 None => _ = exchange(stream, connection, request, requests, &reports).await,
@@ -125,7 +142,7 @@ pub(super) async fn run_connection(
                         _ = exchange(stream, connection, request, requests, &reports).await
                     }
                     Err(error) => {
-                        let trouble = Trouble::new(format!("{host}: {error}"));
+                        let trouble = Trouble::new(error.to_string());
                         let _ = reports.send(Input::Rejected { connection, trouble }).await;
                     }
                 },
@@ -133,11 +150,12 @@ pub(super) async fn run_connection(
             None
         }
         Err(error) if error.get_ref().is_some_and(|cause| cause.is::<NeedsTls>()) => {
-            let trouble = Trouble::new(format!("{}: {error}", destination.to[0]));
+            let names = destination.resolver.names(&destination.to[0]);
+            let trouble = Trouble::new(format!("{names}: {error}"));
             let _ = reports.send(Input::Rejected { connection, trouble }).await;
             None
         }
-        Err(error) => Some(format!("{}: {error}", destination.to[0])),
+        Err(error) => destination.explain(&error),
     };
     let _ = reports.send(Input::Disconnected { connection, why }).await;
 }
@@ -164,20 +182,17 @@ impl Destination {
         Ok(all)
     }
 
-    /// Connects in the node's own address family if possible.
+    /// Connects in the node's own IP family if possible.
     async fn connect_directly(&self) -> io::Result<Dialled> {
-        let (own, other): (Vec<_>, Vec<_>) =
-            self.addresses().await?.into_iter().partition(|(at, _)| at.is_ipv4() == self.is_v4);
-        if own.is_empty() {
-            return self.race(&other, None).await;
+        let mut addresses = self.addresses().await?;
+        let dialled = self.race(&addresses, None).await?;
+        if dialled.at.is_ipv4() == self.is_v4 {
+            return Ok(dialled);
         }
-        let error = match self.race(&own, None).await {
-            Ok(dialled) => return Ok(dialled),
-            Err(error) => error,
-        };
-        let fallback = self.race(&other, None).await.map_err(|_| error)?;
-        // Nodes of different families cannot link, so rule out that an outage has just ended.
-        Ok(self.race(&own, None).await.unwrap_or(Dialled { is_fallback: true, ..fallback }))
+        // The other family may have won only because a packet was lost, or an outage just ended.
+        addresses.retain(|(at, _)| at.is_ipv4() == self.is_v4);
+        let again = timeout(ATTEMPT_DELAY + 2 * dialled.handshake, self.race(&addresses, None));
+        Ok(again.await.ok().and_then(Result::ok).unwrap_or(dialled))
     }
 
     /// Asks the proxy for an instance's address or, if there is none or it refuses, for the name.
@@ -187,7 +202,6 @@ impl Destination {
         let is_exempt = all.iter().any(|(at, host)| *host == 0 && !proxy.applies_to(*at));
         let by_name = proxy.by_name().filter(|_| !is_exempt);
         all.retain(|(at, _)| proxy.applies_to(*at));
-        all.sort_by_key(|(at, _)| at.is_ipv4() != self.is_v4);
         if all.is_empty() && by_name.is_none() {
             return Err(io::Error::other("HTTPS_PROXY does not apply to this address"));
         }
@@ -221,34 +235,46 @@ impl Destination {
         Ok(dialled)
     }
 
-    /// Returns the first of staggered connections (RFC 8305), or the last error.
+    /// Returns the addresses of one IP family in the order in which to dial them.
+    fn queue(&self, addresses: &[(SocketAddr, usize)], is_v4: bool) -> Vec<(SocketAddr, usize)> {
+        let is_due = |at: &SocketAddr| at.is_ipv4() == is_v4 && !self.skipped.contains(at);
+        let due = addresses.iter().copied().filter(|(at, _)| is_due(at));
+        let mut queue = Vec::from_iter(due.take(ADDRESSES_MAX));
+        queue.sort_by_key(|(at, _)| self.tried.iter().position(|tried| tried == at));
+        queue
+    }
+
+    /// Returns the first of staggered connections (RFC 8305), or a [`RaceFailure`].
     async fn race_all(
         &self,
         addresses: &[(SocketAddr, usize)],
         proxy: Option<&HttpProxy>,
     ) -> io::Result<Dialled> {
-        let mut addresses = addresses[..addresses.len().min(ADDRESSES_MAX)].to_vec();
-        addresses.sort_by_key(|(at, _)| self.tried.iter().position(|tried| tried == at));
-        let stagger = ATTEMPT_DELAY.min(STAGGER_TOTAL / addresses.len().max(1) as u32);
-        let mut waiting = addresses.iter().copied().enumerate();
-        let (mut attempts, mut error) = (JoinSet::new(), ErrorKind::NotFound.into());
-        let (index, stream, handshake) = loop {
-            if let Some((index, (at, _))) = waiting.next() {
-                let proxy = proxy.cloned();
-                let handshakes = self.handshakes.clone();
+        let [own, other] = [self.is_v4, !self.is_v4].map(|is_v4| self.queue(addresses, is_v4));
+        let stagger = ATTEMPT_DELAY.min(STAGGER_TOTAL / own.len().max(other.len()).max(1) as u32);
+        let mut waiting = own.iter().chain(&other).copied();
+        let (mut attempts, mut failures) = (JoinSet::new(), Vec::<(SocketAddr, io::Error)>::new());
+        let ((at, host), (stream, handshake)) = loop {
+            if let Some((at, host)) = waiting.next() {
+                let (proxy, handshakes) = (proxy.cloned(), self.handshakes.clone());
                 attempts.spawn(async move {
                     let began = clock::now();
-                    let (stream, handshake) = match proxy {
-                        Some(proxy) => (proxy.tunnel(at).await?, clock::now() - began),
-                        None => handshakes.connect(at, TcpStream::connect(at)).await?,
+                    let opened = match proxy {
+                        Some(proxy) => proxy.tunnel(at).await.map(|it| (it, clock::now() - began)),
+                        None => handshakes.connect(at, TcpStream::connect(at)).await,
                     };
-                    Ok((index, stream, handshake))
+                    ((at, host), opened)
                 });
             }
             match timeout(stagger, attempts.join_next()).await {
-                Ok(None) => return Err(error),
-                Ok(Some(Ok(Ok(connected)))) => break connected,
-                Ok(Some(Ok(Err(failed)))) => error = failed,
+                Ok(None) => {
+                    // Many hosts have no route in the other family, which explains nothing.
+                    failures.sort_by_key(|(at, _)| at.is_ipv4() == self.is_v4);
+                    let kind = failures.last().map_or(ErrorKind::NotFound, |it| it.1.kind());
+                    return Err(io::Error::new(kind, RaceFailure(failures)));
+                }
+                Ok(Some(Ok((address, Ok(opened))))) => break (address, opened),
+                Ok(Some(Ok(((at, _), Err(error))))) => failures.push((at, error)),
                 // Still pending: dial the next address in parallel.
                 Ok(Some(Err(_))) | Err(_) => {}
             }
@@ -258,20 +284,44 @@ impl Destination {
         SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
         // A link starts with several small requests in a row.
         stream.set_nodelay(true)?;
-        let alternatives = match addresses.get(index + 1) {
+        let family = if at.is_ipv4() == self.is_v4 { &own } else { &other };
+        let alternatives = self.alternatives(family, at);
+        let name = self.resolver.host_at(&self.to[host], at).to_owned();
+        let name = HostPort { host: name, port: at.port() }.to_string();
+        Ok(Dialled { stream, at, host: self.host(host, at), name, alternatives, handshake })
+    }
+
+    /// Returns what else the node could try, if `at` has won among the addresses of its `family`.
+    fn alternatives(&self, family: &[(SocketAddr, usize)], at: SocketAddr) -> Alternatives {
+        let mut hosts = self.to.iter().flat_map(|it| self.resolver.list_of(it));
+        let is_only = |host| self.resolver.cached(host).is_ok_and(|found| found == [at]);
+        match family.iter().skip_while(|it| it.0 != at).nth(1) {
             Some((next, _)) if !self.tried.contains(next) => Alternatives::Untried,
-            None if index == 0 => Alternatives::None,
-            Some(_) | None => Alternatives::Tried,
-        };
-        let (at, host) = addresses[index];
-        Ok(Dialled {
-            stream,
-            at,
-            host: self.host(host, at),
-            alternatives,
-            handshake,
-            is_fallback: false,
-        })
+            _ if family.len() > 1 || !self.skipped.is_empty() => Alternatives::Tried,
+            _ if hosts.all(is_only) => Alternatives::None,
+            Some(_) | None => Alternatives::Doubtful,
+        }
+    }
+
+    /// Names each URL's host with its own error. It leaves out the hosts that have a skipped
+    /// address, of which the core knows more, and returns `None` if no host is left.
+    fn explain(&self, error: &io::Error) -> Option<String> {
+        let race = error.get_ref().and_then(|cause| cause.downcast_ref::<RaceFailure>());
+        let failures = self.resolver.list_of(&self.to[0]).iter().filter_map(|host| {
+            let text = match (self.resolver.cached(host), race) {
+                (Ok(found), _) if found.iter().any(|at| self.skipped.contains(at)) => return None,
+                (Ok(found), Some(RaceFailure(failures))) => {
+                    let own = failures.iter().rfind(|(at, _)| found.contains(at));
+                    own.map_or(error, |(_, error)| error).to_string()
+                }
+                (Err(lookup), Some(_)) => lookup.to_string(),
+                (_, None) => error.to_string(),
+            };
+            Some((host.to_string(), text))
+        });
+        let failures = Vec::from_iter(failures);
+        let text = list_failures(failures.iter().map(|(name, text)| (&**name, &**text)));
+        Some(text).filter(|text| !text.is_empty())
     }
 
     /// Returns the name to verify the certificate against: the one that was resolved or, for an
@@ -343,10 +393,19 @@ mod tests {
     fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
         let (to, resolver) = (to.to_vec(), Resolver::default());
-        let (tried, tls, secret, proxy) = (Vec::new(), None, None, None);
+        let (tried, skipped, tls, secret, proxy) = Default::default();
         let handshakes = SlowHandshakes::default();
-        let destination =
-            Destination { to, tried, resolver, is_v4: true, tls, secret, proxy, handshakes };
+        let destination = Destination {
+            to,
+            tried,
+            skipped,
+            resolver,
+            is_v4: true,
+            tls,
+            secret,
+            proxy,
+            handshakes,
+        };
         let hosts = [0, 1, 2].map(|index| destination.host(index, ([192, 0, 2, 1], 1).into()));
         assert_eq!(hosts, ["a.test", "a.test", "b.test"]);
     }

@@ -54,14 +54,16 @@ async fn discover_directly(
         resolver.resolve_all(advertised),
     );
     let mut servers = servers?;
-    let local = first_source(&mut servers, prefers_v4)?;
+    let advertised = Vec::from_iter(advertised.into_iter().flatten().map(|(address, _)| address));
+    // The node may have moved to a network that reaches only other instances, in another family.
+    let local = first_source(&mut servers, prefers_v4)
+        .or_else(|error| first_source(&mut advertised.clone(), prefers_v4).map_err(|_| error))?;
 
     let configured = match configured {
         Ok(found) => found.unwrap_or_default(),
         // It may be the service's own name, which has resolved since.
         Err(_) => servers.iter().map(|server| (server.ip(), service.udp.port).into()).collect(),
     };
-    let advertised = advertised.into_iter().flatten().map(|(address, _)| address).collect();
     let mut reflectors = Vec::new();
     for mut group in [configured, advertised] {
         group.retain(|at| at.is_ipv4() == local.is_ipv4() && !reflectors.contains(at));

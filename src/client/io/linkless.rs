@@ -104,10 +104,20 @@ impl LinklessNodes {
         let (reporter, mut inputs) = mpsc::channel(16);
         let mut connections = BTreeMap::new();
         let handshakes = SlowHandshakes::default();
-        let destination = |to, tried, is_v4, secret| {
+        let destination = |to, tried, skipped, is_v4, secret| {
             let (tls, handshakes) = (tls.clone(), handshakes.clone());
             let resolver = self.resolver.clone();
-            Destination { to, tried, resolver, is_v4, tls, secret, proxy: None, handshakes }
+            Destination {
+                to,
+                tried,
+                skipped,
+                resolver,
+                is_v4,
+                tls,
+                secret,
+                proxy: None,
+                handshakes,
+            }
         };
         let mut was_ready = false;
         loop {
@@ -115,8 +125,17 @@ impl LinklessNodes {
             for action in actions {
                 #[expect(clippy::wildcard_enum_match_arm, reason = "other actions are for links")]
                 match action {
-                    Action::Connect { connection, to, tried, is_v4, has_token, request } => {
-                        let to = destination(to, tried, is_v4, url.plaintext_secret(has_token));
+                    Action::Connect {
+                        connection,
+                        to,
+                        tried,
+                        skipped,
+                        is_v4,
+                        has_token,
+                        request,
+                    } => {
+                        let secret = url.plaintext_secret(has_token);
+                        let to = destination(to, tried, skipped, is_v4, secret);
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }
@@ -207,10 +226,11 @@ async fn dial_upgraded(
     upgrade: StreamUpgrade,
     connection: ConnectionId,
 ) -> io::Result<(Box<dyn SessionStream>, Input<'static>)> {
-    let Dialled { stream, at, host, alternatives, handshake, .. } = to.connect().await?;
+    let Dialled { stream, at, host, name, alternatives, handshake } = to.connect().await?;
     let stream: Box<dyn SessionStream> = match to.tls {
         Some(tls) => Box::new(tls.connect(stream, &host).await.map_err(io::Error::other)?),
         None => Box::new(stream),
     };
-    Ok((upgrade(stream).await?, Input::Connected { connection, at, alternatives, handshake }))
+    let connected = Input::Connected { connection, at, name, alternatives, handshake };
+    Ok((upgrade(stream).await?, connected))
 }

@@ -47,6 +47,17 @@ struct CachedName {
     in_flight: bool,
 }
 
+impl CachedName {
+    fn with_port(&self, port: u16) -> io::Result<Vec<SocketAddr>> {
+        if self.addresses.is_empty() {
+            return Err(self.error.as_ref().map_or_else(no_address, duplicate));
+        }
+        let mut addresses = self.addresses.clone();
+        addresses.iter_mut().for_each(|address| address.set_port(port));
+        Ok(addresses)
+    }
+}
+
 impl Resolver {
     pub(super) fn for_urls(urls: &[ServiceUrl]) -> Self {
         let servers = |url: &ServiceUrl| [url.chain.clone(), url.udp.clone()];
@@ -55,9 +66,23 @@ impl Resolver {
     }
 
     /// Returns the hosts for which `at` stands.
-    fn list_of<'a>(&'a self, at: &'a HostPort) -> &'a [HostPort] {
+    pub(super) fn list_of<'a>(&'a self, at: &'a HostPort) -> &'a [HostPort] {
         let list = self.lists.iter().find(|list| list.first() == Some(at));
         list.map_or(std::slice::from_ref(at), Vec::as_slice)
+    }
+
+    /// Returns those hosts as an error names them.
+    pub(super) fn names(&self, at: &HostPort) -> String {
+        Vec::from_iter(self.list_of(at).iter().map(ToString::to_string)).join(", ")
+    }
+
+    /// Returns what the latest lookups of a single host have found.
+    pub(super) fn cached(&self, at: &HostPort) -> io::Result<Vec<SocketAddr>> {
+        if let Some(ip) = at.ip() {
+            return Ok(vec![SocketAddr::new(ip, at.port)]);
+        }
+        let names = mutex::lock(&self.names);
+        names.get(&at.host).ok_or_else(no_address)?.borrow().with_port(at.port)
     }
 
     /// Returns the host, among those for which `at` stands, that has resolved to `address`. That
@@ -135,13 +160,7 @@ impl Resolver {
         let is_new = cached.borrow().addresses.is_empty();
         let limit = if is_new { Duration::MAX } else { REFRESH_TIMEOUT };
         let _ = timeout(limit, cached.wait_for(|name| !name.in_flight)).await;
-        let name = cached.borrow();
-        if name.addresses.is_empty() {
-            return Err(name.error.as_ref().map_or_else(no_address, duplicate));
-        }
-        let mut addresses = name.addresses.clone();
-        addresses.iter_mut().for_each(|address| address.set_port(at.port));
-        Ok(addresses)
+        cached.borrow().with_port(at.port)
     }
 
     fn entry(&self, host: &str) -> watch::Sender<CachedName> {

@@ -117,7 +117,8 @@ async fn look_up(
 ) -> Result<Option<Vec<String>>, JoinFailed> {
     match timeout(NAME_CHECK_TIMEOUT, resolver.resolve(&service.chain)).await {
         Ok(Err(source)) if is_unknown_name(&source) => {
-            Err(JoinFailed::Name { host: service.chain.host.clone(), source })
+            let hosts = resolver.list_of(&service.chain).iter().map(|at| &*at.host);
+            Err(JoinFailed::Name { host: Vec::from_iter(hosts).join(", "), source })
         }
         Ok(Err(source)) if source.kind() == NO_THREAD => Err(JoinFailed::System(source)),
         Ok(Ok(addresses)) => Ok(Some(addresses.iter().map(|at| at.ip().to_string()).collect())),

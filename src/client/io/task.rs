@@ -5,6 +5,7 @@ use std::{
     any::Any,
     collections::BTreeMap,
     future::poll_fn,
+    io,
     net::SocketAddr,
     panic::{AssertUnwindSafe, catch_unwind},
     pin::pin,
@@ -161,7 +162,7 @@ impl NodeTask {
                         && std::mem::take(&mut dials_early)
                     {
                         let (to, is_v4) = (vec![self.service.chain.clone()], route.local.is_ipv4());
-                        let first = self.destination(to, Vec::new(), is_v4, joins_with_token);
+                        let first = self.destination(to, [vec![], vec![]], is_v4, joins_with_token);
                         operations.early_dial = Some(PendingDial::start(first));
                     } else if let Input::Connected { at, .. } = &report {
                         self.note_connected(*at);
@@ -247,14 +248,14 @@ impl NodeTask {
     fn destination(
         &self,
         to: Vec<HostPort>,
-        tried: Vec<SocketAddr>,
+        [tried, skipped]: [Vec<SocketAddr>; 2],
         is_v4: bool,
         has_token: bool,
     ) -> Destination {
         let (tls, proxy, resolver) = (self.tls.clone(), self.proxy.clone(), self.resolver.clone());
         let (secret, handshakes) =
             (self.service.plaintext_secret(has_token), self.handshakes.clone());
-        Destination { to, tried, is_v4, tls, secret, proxy, resolver, handshakes }
+        Destination { to, tried, skipped, is_v4, tls, secret, proxy, resolver, handshakes }
     }
 
     fn discover(
@@ -269,16 +270,18 @@ impl NodeTask {
             let _ = reporter.send(Input::Interfaces(interfaces::addresses())).await;
             let found =
                 interfaces::discover(&resolver, proxy.as_ref(), &service, &reflectors, prefers_v4);
-            let _ = reporter.send(Input::Discovered(found.await)).await;
+            let named = |error| format!("{}: {error}", resolver.names(&service.chain));
+            let found = found.await.map_err(|error| io::Error::other(named(error)));
+            let _ = reporter.send(Input::Discovered(found)).await;
         });
         AbortOnDrop(task.abort_handle())
     }
 
     async fn execute(&mut self, action: Action, operations: &mut NodeOperations) {
         match action {
-            Action::Connect { connection, to, tried, is_v4, has_token, request } => {
+            Action::Connect { connection, to, tried, skipped, is_v4, has_token, request } => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
-                let destination = self.destination(to, tried, is_v4, has_token);
+                let destination = self.destination(to, [tried, skipped], is_v4, has_token);
                 let early = operations.early_dial.take().filter(|it| it.is_for(&destination));
                 let future = dial::run_connection(
                     early.unwrap_or_else(|| PendingDial::start(destination)),

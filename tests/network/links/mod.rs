@@ -8,6 +8,7 @@ mod chains;
 mod cloud;
 mod coturn;
 mod delivery;
+mod families;
 mod matrix;
 mod members;
 mod mtu;

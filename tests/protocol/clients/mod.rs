@@ -3,6 +3,7 @@
 
 #![expect(clippy::print_stderr, reason = "a test that fails shows what its nodes read")]
 
+mod addresses;
 #[cfg(all(target_os = "linux", feature = "extra-tests"))]
 mod broken_sockets;
 mod crash;

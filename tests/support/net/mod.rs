@@ -317,6 +317,19 @@ impl Net {
         self.filter(site, &[format!("tcp dport {port} {verdict}")]);
     }
 
+    /// Drops the packets of one `family`, `ipv4` or `ipv6`, that reach a site's host, except those
+    /// from the `spared` sites.
+    pub fn lose_family(&self, family: &str, site: u8, spared: &[u8]) {
+        let spared = spared.iter().flat_map(|from| {
+            [
+                format!("ip saddr {} accept", ipv4(*from, 2)),
+                format!("ip6 saddr {} accept", ipv6(*from)),
+            ]
+        });
+        let lost = format!("meta nfproto {family} meta l4proto != ipv6-icmp drop");
+        self.filter(site, &Vec::from_iter(spared.chain([lost])));
+    }
+
     /// Makes a site's host get no answers from the DNS server.
     pub fn lose_dns(&self, site: u8) {
         self.filter(site, &["meta l4proto { tcp, udp } th sport 53 drop".to_owned()]);

@@ -35,15 +35,15 @@ impl ServiceClient {
         let request = self.with_identify(connect);
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());
-        let tried = self.failover.tried.clone();
+        let (tried, skipped) = (self.failover.tried.clone(), self.failover.round.skipped());
         let (is_v4, has_token) = (self.is_v4, self.session.credentials.has_token());
-        self.act(Action::Connect { connection, to, tried, is_v4, has_token, request });
+        self.act(Action::Connect { connection, to, tried, skipped, is_v4, has_token, request });
     }
 
     pub(crate) fn handle_connected(
         &mut self,
         connection: ConnectionId,
-        at: SocketAddr,
+        (at, name): (SocketAddr, String),
         alternatives: Alternatives,
         handshake: Duration,
     ) {
@@ -52,7 +52,8 @@ impl ServiceClient {
         if self.connector.connection() == Some(connection) {
             self.connector.handle_connected(now);
             self.session.round_trip.restart(handshake, now);
-            self.start_handshake(at, alternatives);
+            self.failover.connected(at, name, alternatives);
+            self.await_hello();
         }
     }
 
@@ -76,20 +77,23 @@ impl ServiceClient {
         self.handle_server_message(message)
     }
 
-    /// Handles the end of a connection. `why` is set if it was never established.
+    /// Handles the end of a connection. `why` names the URLs that did not accept it.
     pub(crate) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
         debug!(connection = connection.0, why, "disconnected");
         let now = self.now;
         let jitter = self.jitter();
-        if self.connector.connection() == Some(connection) {
-            let is_unanswered = self.connector.is_unanswered(now);
-            if is_unanswered {
-                self.suspect_own_network();
-            }
-            self.connector.end(now, jitter);
-            let phase = std::mem::replace(&mut self.session.phase, SessionPhase::Idle);
-            let port = "the URL names the port of -chain-addr, usually 8081";
-            if let Some(why) = why {
+        if self.connector.connection() != Some(connection) {
+            return;
+        }
+        let is_unanswered = self.connector.is_unanswered(now);
+        // A sweep follows an answer, so the node's own network works.
+        if is_unanswered && !self.failover.round.is_sweeping() {
+            self.suspect_own_network();
+        }
+        self.connector.end(now, jitter);
+        let port = "the URL names the port of -chain-addr, usually 8081";
+        match (std::mem::replace(&mut self.session.phase, SessionPhase::Idle), why) {
+            (_, Some(why)) => {
                 // Windows takes two seconds to report a refusal.
                 let text = if is_unanswered && !why.contains("refused") {
                     format!(
@@ -99,12 +103,18 @@ impl ServiceClient {
                 } else {
                     format!("{why}; see that the service runs there: {port}")
                 };
-                self.set_trouble(Some(Trouble::new(text)));
-            } else if matches!(phase, SessionPhase::AwaitingHello { .. }) {
-                let text =
-                    format!("{} closed the connection without a reply: {port}", self.url.chain);
-                self.set_trouble(Some(Trouble::new(text)));
+                self.handle_dial_failure(Some(&Trouble::new(text)));
             }
+            (SessionPhase::Idle, None) => self.handle_dial_failure(None),
+            (SessionPhase::AwaitingHello { .. }, None) => {
+                let text = format!("it closed the connection without a reply: {port}");
+                self.fail_address(Trouble::new(text));
+            }
+            (SessionPhase::AwaitingWelcome { .. }, None) => {
+                let text = "it closed the connection before WELCOME; retrying";
+                self.fail_address(Trouble::new(text.to_owned()));
+            }
+            (SessionPhase::Established, None) => {}
         }
     }
 
@@ -129,13 +139,18 @@ impl ServiceClient {
 
     /// Closes the connection to the chain server, and reports why.
     pub(super) fn abort_connection(&mut self, trouble: Trouble) {
+        self.close_connection();
+        self.set_trouble(Some(trouble));
+    }
+
+    pub(super) fn close_connection(&mut self) {
+        let Some(connection) = self.connector.connection() else { return };
         // If the node's own network has failed, no crowd reconnects with it. And the service may
         // have given it a new neighbour, which waits only two seconds for its candidates.
         let jitter = if self.is_isolated() { 0.0 } else { self.jitter() };
-        self.disconnect(self.connector.connection());
+        self.disconnect(Some(connection));
         self.connector.end(self.now, jitter);
         self.session.phase = SessionPhase::Idle;
-        self.set_trouble(Some(trouble));
     }
 
     /// Writes a request to the open connection.
@@ -150,8 +165,14 @@ impl ServiceClient {
     }
 
     pub(crate) fn handle_rejection(&mut self, connection: ConnectionId, trouble: Trouble) {
-        if self.connector.connection() == Some(connection) {
-            self.abort_connection(trouble);
+        if self.connector.connection() != Some(connection) {
+            return;
+        }
+        if self.connector.connected_at().is_some() {
+            self.fail_address(trouble);
+        } else {
+            self.close_connection();
+            self.handle_dial_failure(Some(&trouble));
         }
     }
 }

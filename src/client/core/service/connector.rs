@@ -37,6 +37,9 @@ const UNANSWERED_AFTER: Duration = Duration::from_millis(1500);
 pub(crate) enum Alternatives {
     #[default]
     None,
+    /// Only addresses of the other IP family, which probably lead to the same instance, or names
+    /// that do not resolve.
+    Doubtful,
     /// All have failed before, or lost the race despite a head start.
     Tried,
     Untried,
@@ -51,6 +54,8 @@ pub(super) struct Connector {
     dialled_at: Option<Instant>,
     attempts: u32,
     not_before: Option<Instant>,
+    /// Whether the next attempt is outside the backoff.
+    is_extra_due: bool,
 }
 
 impl Connector {
@@ -70,7 +75,8 @@ impl Connector {
 
     /// Returns whether a new connection may start now.
     pub(super) fn is_ready(&self, now: Instant) -> bool {
-        self.connection.is_none() && self.not_before.is_none_or(|at| at <= now)
+        let is_due = self.is_extra_due || self.not_before.is_none_or(|at| at <= now);
+        self.connection.is_none() && is_due
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
@@ -86,10 +92,12 @@ impl Connector {
         backoff_max: Duration,
         jitter: f64,
     ) {
-        let longest = Backoff { first: BACKOFF_INITIAL, max: backoff_max }.doubled(self.attempts);
-        self.attempts += 1;
+        if !std::mem::take(&mut self.is_extra_due) {
+            let backoff = Backoff { first: BACKOFF_INITIAL, max: backoff_max };
+            self.not_before = Some(now + backoff.doubled(self.attempts).mul_f64(jitter));
+            self.attempts += 1;
+        }
         self.dialled_at = Some(now);
-        self.not_before = Some(now + longest.mul_f64(jitter));
         self.connection = Some(connection);
         self.connected_at = None;
     }
@@ -113,6 +121,11 @@ impl Connector {
     pub(super) fn skip_backoff(&mut self) {
         self.attempts = self.attempts.saturating_sub(1);
         self.not_before = None;
+    }
+
+    /// Allows one attempt at once, which leaves the time of the next attempt as it is.
+    pub(super) fn allow_extra_attempt(&mut self) {
+        self.is_extra_due = true;
     }
 
     /// Keeps the backoff of the next attempt short.

@@ -9,11 +9,12 @@ use std::{
 
 use super::{
     ServiceClient,
+    session::SessionPhase,
     stun::{ServiceRoute, StunClient},
 };
 use crate::{
     base::{
-        ids::{Part, PartExt as _, Sides},
+        ids::{Part, PartExt as _, Sides, is_discard_only},
         log::debug,
     },
     client::{
@@ -42,8 +43,7 @@ impl ServiceClient {
             Ok(route) => route,
             Err(error) => {
                 self.discover_at = self.now + DISCOVERY_RETRY_INTERVAL;
-                let text = format!("{}: {error}", self.url.chain);
-                return self.set_trouble(Some(Trouble::new(text)));
+                return self.set_trouble(Some(Trouble::new(error.to_string())));
             }
         };
         debug!(local = %route.local, reflectors = ?route.reflectors, "route to the service");
@@ -60,8 +60,20 @@ impl ServiceClient {
         }
     }
 
-    pub(crate) fn prefer_family(&mut self, is_v4: bool) {
-        if self.try_use_family(is_v4) {
+    /// Prefers the session's IP family if STUN does not answer in the other. A linked node keeps
+    /// its addresses, which the service replaces by placeholders if it cannot verify them.
+    fn follow_session_family(&mut self) {
+        let has_hello = matches!(
+            self.session.phase,
+            SessionPhase::AwaitingWelcome { .. } | SessionPhase::Established
+        );
+        // A proxy or a browser hides the family behind a made-up address.
+        let instance = self.failover.current().filter(|at| has_hello && !is_discard_only(at.ip()));
+        if let Some(is_v4) = instance.map(|at| at.is_ipv4())
+            && [self.is_v4, self.prefers_v4] == [!is_v4; 2]
+            && !self.has_link()
+            && !self.sides.iter().any(|side| side.stun.is_answered())
+        {
             self.prefers_v4 = is_v4;
             self.discover_at = self.now;
         }
@@ -122,6 +134,7 @@ impl ServiceClient {
                 self.act(Action::Transmit { socket, to, bytes });
             }
         }
+        self.follow_session_family();
         let is_waiting = self.sides.iter().any(|side| side.needs_discovery());
         if is_waiting && self.discover_at <= now {
             // Jitter of up to a third keeps nodes from querying in step.

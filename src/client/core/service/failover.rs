@@ -7,7 +7,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::connector::Alternatives;
+use super::{connector::Alternatives, failures::FailureRound};
 use crate::{base::backoff::Backoff, client::url::ADDRESSES_MAX};
 
 /// HELLO takes one round trip, two with TLS.
@@ -27,18 +27,22 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Failover {
     /// Addresses that accepted a connection, the latest last.
     pub(super) tried: Vec<SocketAddr>,
+    /// The URL, or the host and port, that led to the latest.
+    name: String,
     alternatives: Alternatives,
+    pub(super) round: FailureRound,
     pub(super) hello_timeouts: u32,
     pub(super) welcome_timeouts: u32,
 }
 
 impl Failover {
-    pub(super) fn connected(&mut self, at: SocketAddr, alternatives: Alternatives) {
+    pub(super) fn connected(&mut self, at: SocketAddr, name: String, alternatives: Alternatives) {
         self.tried.retain(|tried| *tried != at);
         if self.tried.len() == ADDRESSES_MAX {
             self.tried.remove(0);
         }
         self.tried.push(at);
+        self.name = name;
         self.alternatives = alternatives;
     }
 
@@ -47,16 +51,29 @@ impl Failover {
         self.tried.last().copied()
     }
 
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) fn alternatives(&self) -> Alternatives {
+        self.alternatives
+    }
+
+    fn knows_no_other_instance(&self) -> bool {
+        matches!(self.alternatives, Alternatives::None | Alternatives::Doubtful)
+    }
+
     /// Notes that HELLO has listed other instances.
     pub(super) fn learn_of_others(&mut self) {
-        if self.alternatives == Alternatives::None {
+        if self.knows_no_other_instance() {
             self.alternatives = Alternatives::Untried;
         }
     }
 
     /// Starts over. The current instance comes last when its session ends.
     pub(super) fn succeeded(&mut self) {
-        *self = Self { tried: Vec::from_iter(self.current()), ..Self::default() };
+        let name = std::mem::take(&mut self.name);
+        *self = Self { tried: Vec::from_iter(self.current()), name, ..Self::default() };
     }
 
     pub(super) fn has_untried(&self) -> bool {
@@ -66,14 +83,15 @@ impl Failover {
     pub(super) fn hello_timeout(&self) -> Duration {
         let timeout =
             Backoff { first: HELLO_TIMEOUT, max: TIMEOUT_MAX }.doubled(self.hello_timeouts);
-        match self.alternatives {
-            Alternatives::None => timeout.max(ONLY_INSTANCE_HELLO_TIMEOUT),
-            Alternatives::Tried | Alternatives::Untried => timeout,
+        if self.knows_no_other_instance() {
+            timeout.max(ONLY_INSTANCE_HELLO_TIMEOUT)
+        } else {
+            timeout
         }
     }
 
     pub(super) fn welcome_timeout(&self) -> Duration {
-        if self.alternatives == Alternatives::None {
+        if self.knows_no_other_instance() {
             return TIMEOUT_MAX;
         }
         // The first expiry may be an election, and the next instance the leader that was cut off.

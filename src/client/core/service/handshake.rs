@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use super::{ServiceClient, ServiceEvent, connector::Alternatives, session::SessionPhase};
+use super::{ServiceClient, ServiceEvent, session::SessionPhase};
 use crate::{
     base::ids::{Endpoint, Part, PartExt as _},
     client::{
@@ -34,12 +34,7 @@ const ACCESS_BACKOFF: Duration = Duration::from_secs(10);
 const PATIENCE_MAX: Duration = Duration::from_secs(10);
 
 impl ServiceClient {
-    pub(super) fn start_handshake(&mut self, at: SocketAddr, alternatives: Alternatives) {
-        self.failover.connected(at, alternatives);
-        self.await_hello();
-    }
-
-    fn await_hello(&mut self) {
+    pub(super) fn await_hello(&mut self) {
         let timeout = self.failover.hello_timeout();
         let hello_by = self.now + self.session.round_trip.timeout(timeout);
         self.session.phase = SessionPhase::AwaitingHello { hello_by };
@@ -107,15 +102,14 @@ impl ServiceClient {
     }
 
     pub(super) fn handle_handshake_timeout(&mut self) {
-        let Some(at) = self.failover.current() else { return };
         match self.session.phase {
             SessionPhase::AwaitingHello { hello_by } if hello_by <= self.now => {
-                self.handle_no_hello(at)
+                self.handle_no_hello()
             }
             SessionPhase::AwaitingWelcome { welcome_by } if welcome_by <= self.now => {
                 self.failover.welcome_timeouts += 1;
-                let text = format!("{at} sent no WELCOME in time: it may have no quorum; retrying");
-                self.fail_over(Trouble::new(text));
+                let text = "it sent no WELCOME in time: it may have no quorum; retrying";
+                self.fail_over(Trouble::new(text.to_owned()));
             }
             SessionPhase::AwaitingWelcome { .. }
             | SessionPhase::AwaitingHello { .. }
@@ -124,26 +118,23 @@ impl ServiceClient {
         }
     }
 
-    fn handle_no_hello(&mut self, address: SocketAddr) {
-        let at = &self.url.chain;
+    fn handle_no_hello(&mut self) {
         let text = if self.session.was_established || self.failover.has_untried() {
-            format!("{address} does not answer; trying another instance")
+            "it does not answer; trying another instance"
         } else if self.url.scheme == Scheme::Secure {
-            format!(
-                "{at} does not answer in TLS: it is too busy, or has no certificate for clients \
-                 (--client-tls-cert)"
-            )
+            "it does not answer in TLS: it is too busy, or has no certificate for clients \
+             (--client-tls-cert)"
         } else {
-            format!("{at} sent no HELLO: it is overloaded, or is no EMNetChain service")
+            "it sent no HELLO: it is overloaded, or is no EMNetChain service"
         };
         self.failover.hello_timeouts += 1;
-        self.fail_over(Trouble::new(text));
+        self.fail_over(Trouble::new(text.to_owned()));
     }
 
     /// Abandons the current instance. Backoff only begins when all have been tried.
     fn fail_over(&mut self, trouble: Trouble) {
-        self.abort_connection(trouble);
-        if self.failover.has_untried() {
+        self.fail_address(trouble);
+        if self.failover.has_untried() && !self.failover.round.is_sweeping() {
             self.connector.skip_backoff();
         }
     }
@@ -151,7 +142,8 @@ impl ServiceClient {
     /// Handles an ERROR. `retry_after` is set if the service considers it temporary.
     pub(super) fn handle_error(&mut self, trouble: Trouble, mut retry_after: Option<Duration>) {
         let session = &mut self.session;
-        match Code::parse(&trouble.code) {
+        let code = Code::parse(&trouble.code);
+        match code {
             Some(Code::NotReady) if self.failover.has_untried() => return self.fail_over(trouble),
             // A NAT may give two sockets the same public port toward different reflectors. Both
             // keep their mappings alive, so only another socket ends the conflict.
@@ -180,13 +172,27 @@ impl ServiceClient {
             None if session.was_established && trouble.is_about_access_token() => {
                 retry_after = Some(ACCESS_BACKOFF);
             }
+            _ if retry_after.is_none() && !session.is_established() && is_of_instance(&trouble) => {
+                return self.handle_refusal(trouble);
+            }
             Some(_) | None => {}
         }
         let Some(after) = retry_after else { return self.emit(ServiceEvent::Refused(trouble)) };
-        self.abort_connection(trouble);
+        if code == Some(Code::NotReady) {
+            self.fail_address(trouble);
+        } else {
+            self.abort_connection(trouble);
+        }
         let until = self.now + after.mul_f64(1.0 + self.jitter());
         self.connector.defer_until(until);
     }
+}
+
+/// Returns whether an instance gives this final error on its own, and not for the whole cluster.
+/// The address may be another of its ports, and it may run another release or lack a new key.
+fn is_of_instance(trouble: &Trouble) -> bool {
+    matches!(Code::parse(&trouble.code), Some(Code::BadMessage | Code::TooLarge))
+        || trouble.is_about_access_token()
 }
 
 /// Returns whether a remote instance has advertised an address that would lead to this host.

@@ -11,14 +11,16 @@
 //! Lost sends LOST on it.
 //!
 //! `discovery` and `stun` find the public addresses. `connections`, `connector`, `handshake` and
-//! `failover` find a working instance, and `outage` speeds that up after a network outage. Their
-//! timeouts follow `round_trip`. `members` reads the member list, and `room` changes the room.
-//! `identity` has the node's keys certified, and asks about other members.
+//! `failover` find a working instance, `failures` makes sure that every address gets its turn, and
+//! `outage` speeds that up after a network outage. Their timeouts follow `round_trip`. `members`
+//! reads the member list, and `room` changes the room. `identity` has the node's keys certified,
+//! and asks about other members.
 
 mod connections;
 mod connector;
 mod discovery;
 mod failover;
+mod failures;
 mod handshake;
 mod identity;
 mod members;
@@ -38,7 +40,9 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use self::{connector::Alternatives, members::MemberQueryKind, stun::ServiceRoute};
+pub(crate) use self::{
+    connector::Alternatives, failures::list_failures, members::MemberQueryKind, stun::ServiceRoute,
+};
 use self::{
     connector::Connector,
     failover::Failover,
@@ -199,8 +203,8 @@ pub(super) struct ServiceClient {
     sides: Sides<ServiceSide>,
     interfaces: Vec<IpAddr>,
     page: Option<Arc<PageNetwork>>,
-    /// The address family in use, and the one to use if it has a route. Neighbours need the same
-    /// family, so all prefer IPv4, which most have.
+    /// The IP family of the announced addresses, and the one to use if it has a route. All nodes
+    /// prefer IPv4, which most neighbours have. The session may use the other family.
     is_v4: bool,
     prefers_v4: bool,
     discover_at: Instant,

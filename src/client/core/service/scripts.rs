@@ -56,7 +56,9 @@ impl goldenscript::Runner for Script {
             "join" => self.client = Some(joining(&next()?)),
             "reached" => {
                 let at = SocketAddr::from(([127, 0, 0, 1], 8081));
-                self.client().handle_connected(connection, at, Alternatives::None, Duration::ZERO);
+                let client = self.client();
+                let reached = (at, client.url.chain.to_string());
+                client.handle_connected(connection, reached, Alternatives::None, Duration::ZERO);
             }
             "said" => self.hear(connection, &next()?),
             "welcomed" => {

@@ -236,12 +236,9 @@ impl ServiceClient {
 
     /// Handles a reply that no chain server would send.
     fn handle_invalid_reply(&mut self) {
-        let text = format!(
-            "{} answers, and is no chain server: the URL names the port of -chain-addr, usually \
-             8081",
-            self.url.chain
-        );
-        self.abort_connection(Trouble::new(text));
+        let text = "it answers, and is no chain server: the URL names the port of -chain-addr, \
+                    usually 8081";
+        self.fail_address(Trouble::new(text.to_owned()));
     }
 
     /// Handles a message that follows HELLO.
@@ -339,12 +336,9 @@ impl ServiceClient {
     fn handle_welcome(&mut self, welcome: Welcome<'_>) {
         let (id, chain) = (&*welcome.node.to_string(), welcome.chain);
         let Some(certified) = self.take_certificate(welcome) else {
-            let text = format!(
-                "{} has sent no valid certificate; if it is older than 0.7.0, its operator must \
-                 upgrade it",
-                self.url.chain
-            );
-            return self.abort_connection(Trouble::new(text));
+            let text = "it has sent no valid certificate; if it is older than 0.7.0, its operator \
+                        must upgrade it";
+            return self.fail_address(Trouble::new(text.to_owned()));
         };
         self.room_name = ChainName::parse(chain);
         // Naming the pool again could put this node into another room, once its own has no member.
@@ -431,7 +425,7 @@ impl ServiceClient {
         }
         if is_due(self.session.pong_by) {
             self.session.pong_by = None;
-            let text = format!("{} has stopped responding", self.url.chain);
+            let text = format!("{} has stopped responding", self.failover.name());
             self.abort_connection(Trouble::new(text));
         }
         if self.connector.is_ready(now) {

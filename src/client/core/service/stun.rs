@@ -76,9 +76,15 @@ impl StunClient {
         self.is_confirmed
     }
 
-    /// Forgets the address, because the node changes its address family.
+    /// Returns whether a reflector has answered, and no later request is overdue.
+    pub(super) fn is_answered(&self) -> bool {
+        self.is_confirmed && self.pending.as_ref().is_none_or(|it| it.fallback_at.is_some())
+    }
+
+    /// Starts over, because the node changes its address family. The old address stays until the
+    /// new one is known, because a link that is introduced meanwhile needs one.
     pub(super) fn reset(&mut self) {
-        *self = Self::new(self.port);
+        *self = Self { address: self.address, ..Self::new(self.port) };
     }
 
     /// Ends the backoff of a socket whose reflector used to answer, because the network is back.

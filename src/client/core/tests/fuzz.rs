@@ -37,6 +37,7 @@ fn service() {
                             connection,
                             handshake: Duration::ZERO,
                             at,
+                            name: at.to_string(),
                             alternatives: Alternatives::None,
                         });
                     }

@@ -21,6 +21,8 @@ pub(super) struct Newcomer {
     pub(super) reflector: SocketAddr,
     /// Each connection, with its CONNECT and the addresses that it avoids.
     pub(super) connections: Vec<(ConnectionId, String, Vec<SocketAddr>)>,
+    /// The addresses that the latest connection must not dial.
+    skipped: Vec<SocketAddr>,
     troubles: Vec<String>,
     /// The public port of each socket.
     pub(super) ports: [u16; 2],
@@ -52,6 +54,7 @@ impl Newcomer {
             core,
             reflector,
             connections: Vec::new(),
+            skipped: Vec::new(),
             troubles: Vec::new(),
             ports: [4000, 4001],
         };
@@ -66,7 +69,8 @@ impl Newcomer {
     pub(super) fn input(&mut self, input: Input<'_>) {
         for action in self.core.handle_input(input, self.core.now) {
             match action {
-                Action::Connect { connection, request, tried, .. } => {
+                Action::Connect { connection, request, tried, skipped, .. } => {
+                    self.skipped = skipped;
                     self.connections.push((connection, request, tried))
                 }
                 Action::Discover { reflectors, .. } => {
@@ -121,6 +125,7 @@ impl Newcomer {
             connection,
             handshake: Duration::ZERO,
             at: instance(number, 8081),
+            name: format!("host{number}"),
             alternatives,
         });
         replies.iter().for_each(|reply| self.reply(reply));
@@ -150,6 +155,34 @@ fn frozen_partitioned_and_unready_instances_are_skipped() {
     node.accept(1, Alternatives::Tried, &[HELLO, WELCOME]);
     node.input(received((0, node.connections[1].0), STALE_SEQ.as_bytes()).1);
     assert!(node.core.is_running() && node.core.status().trouble.is_none());
+}
+
+#[test]
+fn an_address_that_fails_again_makes_way_for_all_others_without_shortening_the_backoff() {
+    let not_ready = r#"{"msg":"ERROR","code":"NOT_READY","retry":true,"after":1,"text":"busy"}"#;
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::Doubtful, &[HELLO, not_ready]);
+    assert_eq!((node.wait(2000), node.skipped.len()), (2, 0));
+    node.accept(1, Alternatives::Doubtful, &[HELLO, not_ready]);
+    assert_eq!((node.wait(0), &node.skipped[..]), (3, &[instance(1, 8081)][..]));
+    let connection = node.connections[2].0;
+    node.input(Input::Disconnected { connection, why: Some("host2: refused".into()) });
+    let trouble = node.troubles.last().unwrap();
+    assert!(trouble.starts_with("host1: busy; host2: refused") && trouble.ends_with("(NOT_READY)"));
+    assert_eq!((node.wait(999), node.wait(1001), node.skipped.len()), (3, 4, 0));
+}
+
+#[test]
+fn an_instance_ends_a_member_only_for_a_bad_request_in_its_session() {
+    let bad = r#"{"msg":"ERROR","code":"BAD_MESSAGE","field":"msg","retry":false,"text":"no"}"#;
+    let mut node = Newcomer::new();
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
+    node.input(Input::Disconnected { connection: node.connections[0].0, why: None });
+    node.wait(1000);
+    node.accept(1, Alternatives::None, &[HELLO, bad]);
+    assert_eq!((node.wait(1000), node.core.is_running()), (3, true));
+    node.accept(1, Alternatives::None, &[HELLO, WELCOME, bad]);
+    assert!(!node.core.is_running());
 }
 
 /// The manual asks a client to reach the service at least every 10 s, and Chromium delays a

@@ -41,7 +41,12 @@ fn connected() -> ServiceClient {
 fn reconnect(client: &mut ServiceClient) {
     let at = SocketAddr::from(([127, 0, 0, 1], 8081));
     client.connect([at; 2]);
-    client.handle_connected(client.connection().unwrap(), at, Alternatives::None, Duration::ZERO);
+    client.handle_connected(
+        client.connection().unwrap(),
+        (at, at.to_string()),
+        Alternatives::None,
+        Duration::ZERO,
+    );
 }
 
 fn hear(client: &mut ServiceClient, text: &str) {

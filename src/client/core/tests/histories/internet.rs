@@ -262,8 +262,8 @@ impl Internet {
                     return;
                 };
                 let (at, handshake) = ((SERVICE, 8081).into(), Duration::from_millis(time));
-                let input =
-                    Input::Connected { connection, at, alternatives: self.alternatives, handshake };
+                let (name, alternatives) = (SERVICE.to_string(), self.alternatives);
+                let input = Input::Connected { connection, at, name, alternatives, handshake };
                 self.deliver(self.now + time, life, Arrival::Input(input));
                 if !request.is_empty() {
                     self.execute(life, Action::Write { connection, request });
