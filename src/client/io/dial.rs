@@ -50,7 +50,7 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 const KEEPALIVE: [Duration; 2] = [Duration::from_secs(20), Duration::from_secs(5)];
 
 /// The service's host names, and the preferences for choosing an instance.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Destination {
     pub(super) to: Vec<HostPort>,
     /// Addresses that have already failed. They are tried last, in this order.
@@ -392,20 +392,7 @@ mod tests {
     #[test]
     fn an_advertised_ip_is_verified_against_the_name_in_the_url() {
         let to = ["a.test", "192.0.2.1", "b.test"].map(|it| HostPort { host: it.into(), port: 1 });
-        let (to, resolver) = (to.to_vec(), Resolver::default());
-        let (tried, skipped, tls, secret, proxy) = Default::default();
-        let handshakes = SlowHandshakes::default();
-        let destination = Destination {
-            to,
-            tried,
-            skipped,
-            resolver,
-            is_v4: true,
-            tls,
-            secret,
-            proxy,
-            handshakes,
-        };
+        let destination = Destination { to: to.to_vec(), ..Destination::default() };
         let hosts = [0, 1, 2].map(|index| destination.host(index, ([192, 0, 2, 1], 1).into()));
         assert_eq!(hosts, ["a.test", "a.test", "b.test"]);
     }

@@ -15,7 +15,6 @@ use tokio::{
 
 use super::{
     dial::{self, Destination, Dialled, PendingDial},
-    handshakes::SlowHandshakes,
     resolver::Resolver,
     task::REQUESTS_MAX,
 };
@@ -103,22 +102,7 @@ impl LinklessNodes {
         let mut core = LinklessCore::new(settings, clock::now(), Arc::new(system_random));
         let (reporter, mut inputs) = mpsc::channel(16);
         let mut connections = BTreeMap::new();
-        let handshakes = SlowHandshakes::default();
-        let destination = |to, tried, skipped, is_v4, secret| {
-            let (tls, handshakes) = (tls.clone(), handshakes.clone());
-            let resolver = self.resolver.clone();
-            Destination {
-                to,
-                tried,
-                skipped,
-                resolver,
-                is_v4,
-                tls,
-                secret,
-                proxy: None,
-                handshakes,
-            }
-        };
+        let base = Destination { tls, resolver: self.resolver.clone(), ..Destination::default() };
         let mut was_ready = false;
         loop {
             let (actions, mut deadline) = core.drive(clock::now());
@@ -135,7 +119,7 @@ impl LinklessNodes {
                         request,
                     } => {
                         let secret = url.plaintext_secret(has_token);
-                        let to = destination(to, tried, skipped, is_v4, secret);
+                        let to = Destination { to, tried, skipped, is_v4, secret, ..base.clone() };
                         let opened = self.connect(to, connection, request, reporter.clone());
                         connections.insert(connection, opened);
                     }
