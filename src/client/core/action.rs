@@ -117,12 +117,14 @@ pub(crate) struct MemberQueryId(pub(super) u64);
 
 pub(crate) type MemberQueryResult = Result<MemberAnswer, MembersError>;
 
-/// The host, and the members or the room's state if the query was for them.
+/// The host, and whatever else the query was for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MemberAnswer {
     pub(crate) host: Host,
     pub(crate) members: Vec<Member>,
     pub(crate) state: Result<RoomState, RoomError>,
+    /// `None` if the service is too old to tell.
+    pub(crate) is_closed: Option<bool>,
 }
 
 /// Identifies a change of the room. It is random, because the service recognises a retry by it.

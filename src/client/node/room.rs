@@ -52,7 +52,8 @@ impl NodeSender {
     }
 
     /// Replaces this node's [`Member::data`](crate::client::Member::data), which holds up to 256
-    /// bytes. The node keeps its membership and its links.
+    /// bytes. The node keeps its membership and its links. Once the call has returned,
+    /// [`Self::members`] has the new data.
     ///
     /// # Errors
     /// If the data is too large, or the service is unreachable. An unreachable service
@@ -193,6 +194,16 @@ impl NodeSender {
     /// ```
     pub async fn set_closed(&self, is_closed: bool) -> Result<(), RoomError> {
         self.change(MemberAction::SetClosed(is_closed)).await.map(drop)
+    }
+
+    /// Returns whether the room is closed to newcomers, by a member or by the back end. Each call
+    /// asks the service, which answers ten requests a second.
+    ///
+    /// # Errors
+    /// If the service does not list members, is too old to tell or cannot be reached, or the node
+    /// has stopped.
+    pub async fn is_closed(&self) -> Result<bool, RoomError> {
+        self.query(MemberQueryKind::Closed).await?.is_closed.ok_or(RoomError::Unsupported)
     }
 
     async fn change(&self, action: MemberAction) -> Result<u64, RoomError> {

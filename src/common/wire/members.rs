@@ -28,6 +28,9 @@ pub struct PageRequest {
     /// Whether to send the room's state before the end of the page.
     #[serde(default, skip_serializing_if = "is_default")]
     pub state: bool,
+    /// Whether the end of the answer says if the room is closed.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub closed: bool,
 }
 
 fn whole_page() -> usize {
@@ -99,4 +102,8 @@ pub struct PageEnd {
     pub host: Option<MemberId>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub epoch: Option<u64>,
+    /// Whether the room is closed, if the request has asked. A pushed page never has it, so a
+    /// subscriber can tell that the value was read after its request.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub closed: Option<bool>,
 }

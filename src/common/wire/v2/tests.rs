@@ -89,6 +89,7 @@ fn requests_round_trip_with_their_specified_bytes() {
         r#""RELAY","part":"tail","link":9,"shared":false"#,
         r#""RELAY","node":"n5""#,
         r#""MEMBERS","from":7,"limit":0,"watch":true"#,
+        r#""MEMBERS","from":0,"limit":0,"watch":false,"closed":true"#,
         r#""MEMBERS","from":0,"limit":9,"watch":false,"current":true,"state":true"#,
         r#""PRESENCE""#,
         r#""PRESENCE","node":"n12""#,
@@ -148,6 +149,7 @@ fn server_messages_round_trip_with_their_specified_bytes() {
         r#""LEFT","node":"n3","rank":9,"why":"restarted""#,
         r#""MEMBERS","next":10,"more":true,"host":"n3","epoch":9"#,
         r#""MEMBERS","next":0,"more":false"#,
+        r#""MEMBERS","next":0,"more":false,"closed":false"#,
         r#""MEMBERS","why":"off""#,
         r#""PRESENCE","tail":true,"head":false"#,
         r#""PRESENCE","tail":false,"head":false,"absent":4200,"node":"n12","returns":true"#,
@@ -305,7 +307,8 @@ fn only_valid_json_with_v_2_selects_protocol_2() {
 #[test]
 fn a_request_for_a_page_has_defaults_and_a_bound() {
     let limit = MEMBER_PAGE_MAX;
-    let whole = PageRequest { from: 0, limit, watch: false, current: false, state: false };
+    let whole =
+        PageRequest { from: 0, limit, watch: false, current: false, state: false, closed: false };
     for text in [r#""MEMBERS""#, r#""MEMBERS","limit":1e9"#] {
         assert_eq!(request(text), Ok(ClientMessage::Members(whole)));
     }

@@ -179,7 +179,7 @@ impl ListCursor {
         feed: &ListFeed,
     ) -> Self {
         let (generation, position) = (feed.generation, feed.count);
-        let end = PageEnd { next: 0, has_more: true, host: None, epoch: None };
+        let end = PageEnd { next: 0, has_more: true, host: None, epoch: None, closed: None };
         let updates = PendingUpdates::default();
         Self { recipient, client, request, generation, position, updates, end, version: None }
     }
@@ -209,7 +209,7 @@ impl ListCursor {
 
     fn begin_page(&self, from: u64, is_pushed: bool) -> PageProgress {
         PageProgress {
-            end: PageEnd { next: from, has_more: true, host: None, epoch: None },
+            end: PageEnd { next: from, has_more: true, host: None, epoch: None, closed: None },
             request: self.request,
             is_pushed,
             listed: 0,
@@ -281,7 +281,8 @@ impl ListCursor {
             if !page.is_pushed || page.bytes > 0 || page.end != self.end {
                 chunk.extend_from_slice(lines.end(page.end));
             }
-            self.end = page.end;
+            // A pushed page lacks this field, which must not count as a change.
+            self.end = PageEnd { closed: None, ..page.end };
         }
         Ok(chunk)
     }
@@ -359,6 +360,8 @@ impl PageProgress {
         let host =
             registry.host_of(chain).map(|(client, epoch)| (MemberId::from_raw(client.0), epoch));
         (self.end.host, self.end.epoch) = host.unzip();
+        self.end.closed = (self.request.closed && !self.is_pushed)
+            .then(|| registry.room(chain).is_some_and(|room| room.is_closed));
         let mut select = |member: (Serial, &Account)| {
             (bytes < CHUNK_BYTES).then(|| {
                 let (key, length) = lines.refresh(registry, member, self.request.current);

@@ -37,6 +37,9 @@ pub(super) struct MemberList {
     /// Those of the events that were returned since [`Self::take_reported`].
     reported: Vec<Departure>,
     reported_host: Option<Host>,
+    /// This node's id, and the data that it has last set on this connection. Nobody else changes
+    /// that data, so a page that has other data was read before the change.
+    own_data: Option<(MemberId, String)>,
 }
 
 impl MemberList {
@@ -57,6 +60,28 @@ impl MemberList {
         self.cursor = 0;
     }
 
+    /// Takes this node's data as soon as the service has confirmed it, ahead of the next page.
+    pub(super) fn set_own_data(&mut self, id: MemberId, data: String) {
+        self.own_data = Some((id, data));
+        if let Some(&rank) = self.ranks.get(&id)
+            && let Some(known) = self.by_rank.get(&rank).cloned()
+        {
+            self.store(rank, known, false);
+        }
+    }
+
+    /// Trusts the pages again, because the service may have lost the data since it confirmed it.
+    pub(super) fn forget_own_data(&mut self) {
+        self.own_data = None;
+    }
+
+    /// Drops a member that this node has removed, ahead of the next page. Its id never returns.
+    pub(super) fn expel(&mut self, id: MemberId) {
+        if let Some(&rank) = self.ranks.get(&id) {
+            self.remove(rank, Some(DepartureReason::Removed));
+        }
+    }
+
     /// Takes the next member of a page, or an update of an earlier one. Those that the page has
     /// skipped have left.
     pub(super) fn insert(&mut self, rank: u64, member: Member) {
@@ -64,6 +89,14 @@ impl MemberList {
         if is_next {
             self.remove_all(self.cursor..rank);
             self.cursor = rank + 1;
+        }
+        self.store(rank, member, is_next);
+    }
+
+    /// Updates the member of this rank. If it is unknown and `is_next`, adds it.
+    fn store(&mut self, rank: u64, mut member: Member, is_next: bool) {
+        if let Some((_, data)) = self.own_data.as_ref().filter(|(id, _)| *id == member.id) {
+            member.data.clone_from(data);
         }
         if let Some(known) = self.by_rank.get_mut(&rank) {
             // A member from before the cluster's upgrade gets its key without joining again.

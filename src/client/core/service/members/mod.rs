@@ -1,7 +1,8 @@
 //! Reads the member list and the room's state from the service (`proto-docs/protocol/members.md`).
 //!
 //! A node that watches keeps a copy of the list, and answers queries from it. Any other reads the
-//! pages for each round of queries, and keeps nothing.
+//! pages for each round of queries, and keeps nothing. Whether the room is closed is never pushed,
+//! so both kinds of node request a page to learn that.
 
 mod list;
 mod state;
@@ -14,7 +15,7 @@ pub(super) use self::state::StatePart;
 use self::{list::MemberList, state::StateCopy};
 use crate::{
     base::{
-        clock::Instant, departure::DepartureReason, limits::MEMBER_PAGE_MAX, room::RoomError,
+        clock::Instant, departure::DepartureReason, ids::MemberId, limits::MEMBER_PAGE_MAX, room::RoomError,
         sanitise::plain,
     },
     client::{
@@ -40,6 +41,7 @@ pub(crate) enum MemberQueryKind {
     Host,
     Members,
     State,
+    Closed,
 }
 
 /// How far the list has been read on the current connection.
@@ -61,6 +63,14 @@ struct PendingQuery {
     deadline: Instant,
     /// Whether the pages being read were requested after it, and so are recent enough.
     is_in_round: bool,
+    /// Whether the room is closed, according to one of those pages.
+    is_closed: Option<bool>,
+}
+
+impl PendingQuery {
+    fn awaits_closed(&self) -> bool {
+        self.kind == MemberQueryKind::Closed && self.is_closed.is_none()
+    }
 }
 
 /// The state of reading the member list.
@@ -78,6 +88,9 @@ pub(super) struct MemberTracker {
     reads_state: bool,
     /// Whether it has just begun to, so that the end of a page may come before the state.
     awaits_state: bool,
+    /// Whether the instance says if the room is closed. A subscriber asks that in its first
+    /// request, because it could not tell a later answer without it from a pushed page.
+    tells_closed: bool,
     list: MemberList,
     state: StateCopy,
     /// Why a subscription is impossible at present, and whether the application knows.
@@ -97,6 +110,7 @@ impl MemberTracker {
             lists_members: false,
             reads_state: reports_room,
             awaits_state: false,
+            tells_closed: false,
             list: MemberList::default(),
             state: StateCopy::default(),
             failure: None,
@@ -111,13 +125,15 @@ impl MemberTracker {
         self.last_query.0 += 1;
         let id = self.last_query;
         let deadline = now + QUERY_TIMEOUT;
-        self.queries.push(PendingQuery { id, kind, deadline, is_in_round: false });
+        self.queries.push(PendingQuery { id, kind, deadline, is_in_round: false, is_closed: None });
         id
     }
 
     /// A new connection has begun, on which the list is read from its start.
     pub(super) fn handle_hello(&mut self) {
         self.phase = ReadPhase::Idle(None);
+        self.tells_closed = false;
+        self.list.forget_own_data();
         self.state.handle_hello();
     }
 
@@ -128,6 +144,14 @@ impl MemberTracker {
 
     pub(super) fn handle_own_write(&mut self, state: RoomState) {
         self.state.advance(state);
+    }
+
+    pub(super) fn handle_own_data(&mut self, id: MemberId, data: String) {
+        self.list.set_own_data(id, data);
+    }
+
+    pub(super) fn handle_own_removal(&mut self, removed: MemberId) {
+        self.list.expel(removed);
     }
 
     fn expects_page(&self) -> bool {
@@ -164,6 +188,11 @@ impl MemberTracker {
             return;
         }
         self.failure = None;
+        if end.closed.is_some() {
+            self.tells_closed = true;
+            let asked = self.queries.iter_mut().filter(|query| query.is_in_round);
+            asked.for_each(|query| query.is_closed = end.closed);
+        }
         // The last host's LEFT, with its reason, is in the page that the instance pushes next.
         if self.is_watching && !end.has_more && self.list.is_behind(end) {
             self.phase = ReadPhase::Reading;
@@ -214,11 +243,11 @@ impl MemberTracker {
         let Some(host) = self.list.host() else { return };
         for query in self.queries.extract_if(.., |query| is_due(query)) {
             let members = match query.kind {
-                MemberQueryKind::Host | MemberQueryKind::State => Vec::new(),
+                MemberQueryKind::Host | MemberQueryKind::State | MemberQueryKind::Closed => Vec::new(),
                 MemberQueryKind::Members => self.list.members().cloned().collect(),
             };
-            self.answers
-                .push((query.id, Ok(MemberAnswer { host, members, state: self.state.get() })));
+            let (state, is_closed) = (self.state.get(), query.is_closed);
+            self.answers.push((query.id, Ok(MemberAnswer { host, members, state, is_closed })));
         }
     }
 
@@ -256,7 +285,8 @@ impl MemberTracker {
         let from = self.list.cursor();
         let watch = self.is_watching;
         let state = self.reads_state && (watch || from == 0);
-        Some(PageRequest { from, limit, watch, current: self.lists_members, state })
+        let closed = (watch && from == 0) || self.is_closed_asked();
+        Some(PageRequest { from, limit, watch, current: self.lists_members, state, closed })
     }
 
     fn answer_from_copy(&mut self) {
@@ -265,8 +295,23 @@ impl MemberTracker {
             self.awaits_state = true;
             self.phase = ReadPhase::PageDue;
         }
-        let awaits_state = self.awaits_state;
-        self.answer(|query| query.kind != MemberQueryKind::State || !awaits_state);
+        // One such request at a time, so that no query takes the answer to an earlier one.
+        if self.tells_closed && !self.is_closed_asked() {
+            for query in self.queries.iter_mut().filter(|query| query.awaits_closed()) {
+                query.is_in_round = true;
+                self.phase = ReadPhase::PageDue;
+            }
+        }
+        let (awaits_state, tells_closed) = (self.awaits_state, self.tells_closed);
+        self.answer(|query| match query.kind {
+            MemberQueryKind::Host | MemberQueryKind::Members => true,
+            MemberQueryKind::State => !awaits_state,
+            MemberQueryKind::Closed => query.is_closed.is_some() || !tells_closed,
+        });
+    }
+
+    fn is_closed_asked(&self) -> bool {
+        self.queries.iter().any(|query| query.is_in_round && query.awaits_closed())
     }
 
     fn is_state_asked(&self) -> bool {

@@ -16,6 +16,8 @@ use crate::{
 struct Reader {
     tracker: MemberTracker,
     now: Instant,
+    /// What the next page says about the room.
+    closed: Option<bool>,
 }
 
 fn member(node: u64) -> Member {
@@ -44,7 +46,7 @@ fn host(node: u64, epoch: u64) -> Host {
 
 impl Reader {
     fn new(is_watching: bool) -> Self {
-        Self { tracker: MemberTracker::new(is_watching, false, false), now: clock::now() }
+        Self { tracker: MemberTracker::new(is_watching, false, false), now: clock::now(), closed: None }
     }
 
     /// A subscriber that has been told of the members 1, 2 and 3.
@@ -52,7 +54,7 @@ impl Reader {
         let mut reader = Self::new(true);
         assert_eq!(
             reader.request(),
-            Some(PageRequest { from: 0, limit: 1000, watch: true, current: true, state: false })
+            Some(PageRequest { from: 0, limit: 1000, watch: true, current: true, state: false, closed: true })
         );
         reader.page(&[(1, 1), (2, 2)], true, (1, 1));
         assert_eq!(reader.events(), [joined(1), joined(2)], "the host follows the whole list");
@@ -77,7 +79,8 @@ impl Reader {
         }
         let next = self.tracker.list.cursor();
         let (host, epoch) = (Some(MemberId::from_raw(host.0)), Some(host.1));
-        self.tracker.handle_end(PageEnd { next, has_more, host, epoch }, self.now);
+        let closed = self.closed.take();
+        self.tracker.handle_end(PageEnd { next, has_more, host, epoch, closed }, self.now);
     }
 
     fn events(&mut self) -> Vec<NodeEvent> {
@@ -86,6 +89,10 @@ impl Reader {
 
     fn query(&mut self, kind: MemberQueryKind) {
         self.tracker.query(kind, self.now);
+    }
+
+    fn closed_answers(&mut self) -> Vec<Option<bool>> {
+        self.tracker.answers.drain(..).map(|(_, result)| result.unwrap().is_closed).collect()
     }
 
     fn answers(&mut self) -> Vec<Result<(Host, Vec<Member>), MembersError>> {
@@ -161,7 +168,7 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
     reader.query(MemberQueryKind::Host);
     assert_eq!(
         reader.request(),
-        Some(PageRequest { from: 0, limit: 0, watch: false, current: false, state: false })
+        Some(PageRequest { from: 0, limit: 0, watch: false, current: false, state: false, closed: false })
     );
     reader.query(MemberQueryKind::Members);
     reader.page(&[], true, (1, 1));
@@ -169,7 +176,7 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
 
     assert_eq!(
         reader.request(),
-        Some(PageRequest { from: 0, limit: 1000, watch: false, current: true, state: false })
+        Some(PageRequest { from: 0, limit: 1000, watch: false, current: true, state: false, closed: false })
     );
     for (node, has_more) in [(1, true), (2, true), (3, false)] {
         // Each page renews the timeout. The host leaves before the last one.
@@ -215,4 +222,54 @@ fn a_watcher_of_members_is_sent_the_state_only_once_it_asks() {
     assert_eq!((reader.request(), reader.events()), (None, vec![joined(4)]));
     let (_, answer) = reader.tracker.take_answers().remove(0);
     assert_eq!(answer.unwrap().state.unwrap().version, 7);
+}
+
+#[test]
+fn a_page_from_before_an_own_change_does_not_undo_it() {
+    let mut reader = Reader::of_three();
+    let ready = Member { data: "ready".into(), ..member(1) };
+    reader.tracker.handle_own_data(ready.id, "ready".into());
+    reader.tracker.handle_own_removal(MemberId::from_raw(3));
+    reader.page(&[(1, 1), (3, 3)], false, (1, 1));
+    reader.query(MemberQueryKind::Members);
+    reader.request();
+    assert_eq!(reader.answers(), [Ok((host(1, 1), vec![ready, member(2)]))]);
+
+    // A restored service has lost the data.
+    reader.tracker.handle_hello();
+    reader.request();
+    reader.page(&[(1, 1)], false, (1, 1));
+    reader.query(MemberQueryKind::Members);
+    reader.request();
+    assert_eq!(reader.answers(), [Ok((host(1, 1), vec![member(1)]))]);
+}
+
+#[test]
+fn a_subscriber_learns_whether_the_room_is_closed_only_from_a_later_request() {
+    let mut reader = Reader::new(true);
+    reader.request();
+    reader.closed = Some(false);
+    reader.page(&[(1, 1)], false, (1, 1));
+    reader.query(MemberQueryKind::Closed);
+    assert!(reader.request().unwrap().closed);
+    reader.query(MemberQueryKind::Closed);
+    reader.page(&[(2, 2)], false, (1, 1));
+    assert_eq!((reader.request(), reader.closed_answers()), (None, vec![]), "it was pushed");
+    for (is_closed, is_asked_again) in [(true, true), (false, false)] {
+        reader.closed = Some(is_closed);
+        reader.page(&[], false, (1, 1));
+        assert_eq!(reader.request().is_some_and(|it| it.closed), is_asked_again);
+        assert_eq!(reader.closed_answers(), [Some(is_closed)]);
+    }
+}
+
+#[test]
+fn nobody_waits_for_a_service_that_does_not_say_whether_the_room_is_closed() {
+    for is_watching in [true, false] {
+        let mut reader = Reader::new(is_watching);
+        reader.query(MemberQueryKind::Closed);
+        assert!(reader.request().unwrap().closed);
+        reader.page(&[(1, 1)], false, (1, 1));
+        assert_eq!((reader.request(), reader.closed_answers()), (None, vec![None]));
+    }
 }

@@ -13,6 +13,7 @@ use super::ServiceClient;
 use crate::{
     base::{
         clock::Instant,
+        ids::{MemberId, MemberIdExt as _},
         limits::ROOM_MESSAGE_RATE,
         room::{MemberAction, RoomError},
     },
@@ -128,13 +129,13 @@ impl RoomCalls {
         }
     }
 
-    /// Takes an answer, and returns the state if this node has written one.
+    /// Takes an answer. Returns the change and the answer's version if it has succeeded.
     fn handle_done(
         &mut self,
         id: u64,
         result: Result<u64, RoomError>,
         now: Instant,
-    ) -> Option<RoomState> {
+    ) -> Option<(MemberAction, u64)> {
         let call = self.queue.pop_front_if(|call| call.id.0 == id)?;
         // The timeout is for a service that does not answer. Sixty-four large writes take 50 s at
         // the allowed rate, and none of them should end as unconfirmed for that.
@@ -142,8 +143,7 @@ impl RoomCalls {
             waiting.deadline = now + QUERY_TIMEOUT;
         }
         self.finish(&call, result.map_err(|why| call.error_after_refusal(why)));
-        let MemberAction::SetState { data, .. } = call.action else { return None };
-        Some(RoomState { version: result.ok()?, data: data.0 })
+        Some((call.action, result.ok()?))
     }
 
     fn finish(&mut self, call: &RoomCall, result: Result<u64, RoomError>) {
@@ -151,7 +151,8 @@ impl RoomCalls {
             && matches!(result, Ok(_) | Err(RoomError::Unconfirmed))
         {
             self.data = Some(data.clone());
-            self.data_request.take_if(|_| result.is_ok());
+            // Unconfirmed data is set again even if the connection lasts, until it is confirmed.
+            self.data_request = result.is_err().then_some(call.id);
         }
         self.answers.push((call.id, result));
     }
@@ -227,8 +228,22 @@ impl ServiceClient {
         }
     }
 
+    /// Takes an answer. A change enters the node's copies at once, so that the caller reads it.
     pub(super) fn handle_done(&mut self, id: u64, result: Result<u64, RoomError>) {
-        let written = self.room.handle_done(id, result, self.now);
-        written.into_iter().for_each(|state| self.members.handle_own_write(state));
+        let Some((action, version)) = self.room.handle_done(id, result, self.now) else { return };
+        match action {
+            MemberAction::SetState { data, .. } => {
+                self.members.handle_own_write(RoomState { version, data: data.0 });
+            }
+            MemberAction::SetData(data) => {
+                if let Some(own) = self.id.as_deref().and_then(|id| id.parse().ok()) {
+                    self.members.handle_own_data(own, data);
+                }
+            }
+            MemberAction::Remove(order) => {
+                self.members.handle_own_removal(MemberId::from_raw(order.member));
+            }
+            MemberAction::SetClosed(_) | _ => {}
+        }
     }
 }

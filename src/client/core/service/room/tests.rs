@@ -112,3 +112,15 @@ fn no_call_of_a_long_queue_times_out_while_the_service_answers() {
     }
     assert_eq!(calls.answers.iter().filter(|(_, result)| result.is_ok()).count(), CALLS_MAX);
 }
+
+#[test]
+fn unconfirmed_data_is_set_again_on_a_connection_that_lasts() {
+    let now = clock::now();
+    let mut calls = connected(now);
+    calls.push(RoomCallId(1), MemberAction::SetData("ready".into()), now);
+    let (first, later) = (calls.poll_request(true, now).unwrap(), now + QUERY_TIMEOUT);
+    assert_eq!(calls.poll_request(true, later), Some(first));
+    assert_eq!(calls.answers, [(RoomCallId(1), Err(RoomError::Unconfirmed))]);
+    assert!(calls.handle_done(1, Ok(0), later).is_some());
+    assert_eq!(calls.poll_request(true, later + QUERY_TIMEOUT), None);
+}
