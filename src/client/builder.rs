@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     base::{
+        argument::clip,
         clock,
         ids::Sides,
         limits::{ACCESS_TOKEN_BYTES_MAX, GRACE_MAX, RELIABLE_BYTES_MAX},
@@ -90,7 +91,7 @@ impl Node {
     /// ```
     pub fn builder(url: &str) -> ChainBuilder {
         ChainBuilder {
-            url: url.to_owned(),
+            url: clip(url).to_owned(),
             room: None,
             seats: None,
             is_quick_match: false,

@@ -46,7 +46,8 @@ impl Trouble {
     pub const UNDELIVERED: &str = "UNDELIVERED";
 
     /// The code of the last event of a node whose task has panicked, which is a bug in this
-    /// library.
+    /// library. That needs Cargo's default `panic = "unwind"`: with `"abort"`, the panic ends the
+    /// whole process.
     pub const CRASHED: &str = "CRASHED";
 
     /// Returns whether the service has refused the node's access token, or misses one.

@@ -13,8 +13,8 @@
 pub mod client;
 
 // For the bindings.
-pub use base::{clock, limits};
-pub use client::target::check_url;
+pub use base::{argument, clock, limits, room::OverLimit};
+pub use client::{options::trim, target::check_url, url::ADDRESSES_MAX};
 // For the command line. They are exported here because all of `client` is public API.
 #[cfg(feature = "tools")]
 pub use client::target::with_secret_room;

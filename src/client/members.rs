@@ -84,7 +84,7 @@ pub enum MembersError {
     #[error("the service has not listed the members for {} s", QUERY_TIMEOUT.as_secs())]
     Unavailable,
     /// The node has stopped.
-    #[error("the node has ended")]
+    #[error("the node has ended: it has left its room, has detached, or was refused")]
     Ended,
     /// The node's task has panicked. Its last event has the cause.
     #[error("the node has crashed")]

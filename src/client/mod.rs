@@ -90,10 +90,10 @@ mod link_stats;
 mod members;
 mod node;
 mod node_event;
-mod options;
+pub(crate) mod options;
 mod send_error;
 pub(crate) mod target;
-mod url;
+pub(crate) mod url;
 #[cfg(feature = "webrtc")]
 mod webrtc;
 
@@ -152,8 +152,9 @@ pub enum JoinFailed {
     /// The operating system failed to provide UDP sockets or random numbers.
     #[error("cannot open UDP sockets, start a thread or obtain random numbers")]
     System(#[from] std::io::Error),
-    /// The name, the data and the token are far too long. The value is their encoded size.
-    #[error("name, data and token take {0} bytes; their limits are 32, 256 and 128 bytes")]
+    /// The name, the data and the token are far too long. The value is a lower bound of their
+    /// encoded size.
+    #[error("name, data and token take at least {0} bytes; their limits are 32, 256 and 128 bytes")]
     TooMuch(usize),
     /// No usable certificate authority was found. Or the URL does not use TLS, although `ca` is set
     /// or a [token](NodeOptions::token) would be sent to a public address. Or the

@@ -9,7 +9,13 @@ use super::{
     JoinFailed,
     core::keys::{KeySeed, NodeKeys},
 };
-use crate::{base::limits::MESSAGE_BYTES_MAX, wire::v2::client::Credentials};
+use crate::{
+    base::{
+        argument::{clip, is_clipped},
+        limits::MESSAGE_BYTES_MAX,
+    },
+    wire::v2::client::Credentials,
+};
 
 /// The most bytes of credentials with which CONNECT stays within the service's limit for a message.
 /// Texts within their own limits always fit, and the service names a text that exceeds its limit.
@@ -90,8 +96,12 @@ pub(super) fn node_keys(seed: KeySeed) -> io::Result<Arc<NodeKeys>> {
     Ok(NodeKeys::new(seed, u64::from_be_bytes(random_bytes()?)))
 }
 
-/// Removes what editors and shells put around a value: a byte order mark and whitespace.
-pub(super) fn trim(text: &str) -> &str {
+/// Removes what editors and shells put around a value: a byte order mark and whitespace. An
+/// overlong text is only [clipped](clip), so that it stays over every limit.
+pub fn trim(text: &str) -> &str {
+    if is_clipped(text) {
+        return clip(text);
+    }
     text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
 }
 

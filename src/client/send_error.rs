@@ -18,7 +18,7 @@ pub enum SendError {
     #[error("the send buffer is full")]
     Full,
     /// The node has stopped: it was closed or refused, or its runtime shut down.
-    #[error("the node has ended")]
+    #[error("the node has ended: it has left its room, has detached, or was refused")]
     Ended,
     /// The node's task has panicked. Its last event has the cause.
     #[error("the node has crashed")]

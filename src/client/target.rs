@@ -26,6 +26,7 @@ pub fn with_secret_room(mut builder: ChainBuilder) -> ChainBuilder {
 impl ChainBuilder {
     /// Returns at least one URL, each with the name that CONNECT asks for.
     pub(super) fn urls(&self) -> Result<Vec<ServiceUrl>, UrlError> {
+        UrlError::check_length(&self.url)?;
         // User info is an error. It may have a comma, and the error must not quote a part of it.
         let texts = self.url.splitn(if self.url.contains('@') { 1 } else { usize::MAX }, ',');
         let mut urls = Vec::<ServiceUrl>::new();

@@ -7,15 +7,18 @@ use std::{
 };
 
 use crate::base::{
+    argument::{clip, is_clipped},
     host_port::{self, HostPortError, UrlParts},
     ids::ChainName,
-    limits::{CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX},
+    limits::{
+        ARGUMENT_BYTES_MAX, CHAIN_NAME_BYTES_MAX, GRACE_MAX, SEATED_NAME_BYTES_MAX, SEATS_MAX,
+    },
     plaintext::{INSECURE, PlaintextSecret},
     sanitise::shorten,
 };
 
 /// The most URLs in a list, and the most addresses that one connection attempt dials.
-pub(crate) const ADDRESSES_MAX: usize = 32;
+pub const ADDRESSES_MAX: usize = 32;
 
 /// Default ports.
 const CHAIN_PORT: u16 = 8081;
@@ -102,6 +105,10 @@ pub(super) enum UrlErrorKind {
     ListInsecure,
     #[error("is one URL too many for a list, which has at most {ADDRESSES_MAX}")]
     LongList,
+    #[error(
+        "is too long for a URL or a list of them, which has at most {ARGUMENT_BYTES_MAX} bytes"
+    )]
+    Long,
     #[error("has port 0")]
     PortZero,
     #[error("has an option other than udp= and {INSECURE}")]
@@ -143,6 +150,11 @@ impl UrlError {
     pub(super) fn new(text: &str, fault: UrlErrorKind) -> Self {
         Self { text: text.to_owned(), fault }
     }
+
+    /// Refuses an overlong URL or list before anything searches it, and so quotes none of it.
+    pub(super) fn check_length(urls: &str) -> Result<(), Self> {
+        if is_clipped(urls) { Err(Self::new("…", UrlErrorKind::Long)) } else { Ok(()) }
+    }
 }
 
 impl UrlErrorKind {
@@ -161,6 +173,7 @@ impl UrlErrorKind {
             Self::ChainName | Self::Fragment | Self::ProxyPath => "emnet://chain.example/ada.notes",
             Self::Host
             | Self::List
+            | Self::Long
             | Self::Port
             | Self::PortZero
             | Self::Scheme
@@ -174,6 +187,7 @@ impl FromStr for ServiceUrl {
     type Err = UrlError;
 
     fn from_str(url: &str) -> Result<Self, UrlError> {
+        UrlError::check_length(url)?;
         Self::parse(url.trim()).map_err(|fault| UrlError { text: redact(url), fault })
     }
 }
@@ -185,7 +199,7 @@ impl ServiceUrl {
     /// If the URL or the room's name is invalid, or both name a chain.
     pub fn with_room(url: &str, room: Option<&str>) -> Result<Self, UrlError> {
         let service: Self = url.parse()?;
-        let Some(room) = room else { return Ok(service) };
+        let Some(room) = room.map(clip) else { return Ok(service) };
         if room.is_empty() || ChainName::parse(room).is_none() {
             Err(UrlError { text: room.to_owned(), fault: UrlErrorKind::RoomName })
         } else if !service.name.is_empty() {

@@ -260,9 +260,13 @@ namespace EMNetChain {
         /// <summary>The answer has the room's state in Bytes, and its Version.</summary>
         public EmnetCall QueryState() => Start(emnet_state);
 
+        /// <summary>The answer has IsClosed: whether the room is closed to newcomers.</summary>
+        public EmnetCall QueryClosed() => Start(emnet_is_closed);
+
         /// <summary>As the host of an epoch, replaces a version of the state. The answer has the new Version.</summary>
         public EmnetCall SetState(ulong epoch, ulong version, ReadOnlySpan<byte> state) {
-            byte[] copy = state.ToArray();
+            // One byte over the limit is enough for the library to refuse the state.
+            byte[] copy = state.Slice(0, Math.Min(state.Length, Emnet.StateBytesMax + 1)).ToArray();
             return Start((NodeHandle node, out CallHandle call) =>
                 emnet_set_state(node, epoch, version, ref FirstByte(copy), (UIntPtr)copy.Length, out call));
         }
@@ -431,7 +435,7 @@ namespace EMNetChain {
         public readonly byte[] Bytes;
         public readonly IReadOnlyList<EmnetMember> Members;
         public readonly string Key;
-        public readonly bool IsExpected;
+        public readonly bool IsExpected, IsClosed;
 
         internal EmnetAnswer(IntPtr pointer) {
             var raw = Marshal.PtrToStructure<emnet_answer>(pointer);
@@ -446,6 +450,7 @@ namespace EMNetChain {
             Members = members;
             Key = ReadText(raw.key);
             IsExpected = raw.is_expected != 0;
+            IsClosed = raw.is_closed != 0;
         }
     }
 
@@ -496,6 +501,8 @@ namespace EMNetChain {
 #else
         const string Library = "emnetchain";
 #endif
+        // The library refuses every longer text, and reads no more of it.
+        const int ArgumentBytesMax = 65536;
         static readonly byte[] Placeholder = new byte[1];
 
         public delegate EmnetResult Function<THandle, TIn, TOut>(THandle handle, TIn input, out TOut output);
@@ -568,8 +575,9 @@ namespace EMNetChain {
             if (result != EmnetResult.Ok) throw new EmnetException(result, ReadText(emnet_last_error()), answer);
         }
 
-        // C would take a zero character for the end, and so join another room than the one named.
         public static byte[] Utf8(string text) {
+            if (text?.Length > ArgumentBytesMax) text = text.Substring(0, ArgumentBytesMax + 1);
+            // C would take a zero character for the end, and so join another room than the one named.
             if (text == null || text.IndexOf('\0') >= 0)
                 throw new EmnetException(EmnetResult.Invalid, "the text is null, or has a zero character");
             return Encoding.UTF8.GetBytes(text + "\0");
@@ -648,6 +656,7 @@ namespace EMNetChain {
             public emnet_member_list members;
             public IntPtr key;
             public byte is_expected;
+            public byte is_closed;
         }
 
         [StructLayout(LayoutKind.Sequential)]
@@ -718,6 +727,8 @@ namespace EMNetChain {
         public static extern EmnetResult emnet_remove_member(NodeHandle node, ulong member, byte[] reason, uint ban_ms, out CallHandle call);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_set_closed(NodeHandle node, byte is_closed, out CallHandle call);
+        [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
+        public static extern EmnetResult emnet_is_closed(NodeHandle node, out CallHandle call);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_set_access_token(NodeHandle node, byte[] token, out CallHandle call);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]

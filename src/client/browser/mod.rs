@@ -27,6 +27,7 @@ use super::{
     },
 };
 use crate::base::clock;
+pub use crate::base::room::OverLimit;
 
 /// A smaller step of the wall clock is no suspend.
 const SUSPEND_MIN: Duration = Duration::from_secs(2);

@@ -24,15 +24,15 @@ impl SendError {
 pub enum DeliveryError {
     /// A recipient has missed messages. It was unreachable for too long, did not read its events,
     /// or takes no messages, or its key was not available.
-    #[error("messages that have not reached every addressee: {messages}")]
+    #[error("messages that have not reached every recipient: {messages}")]
     #[non_exhaustive]
     Lost {
         /// The number of messages.
         messages: u64,
     },
     /// Messages to one member cannot be delivered, because that member has left or never was in the
-    /// chain. A retry cannot succeed.
-    #[error("messages whose addressee is not in the chain: {messages}")]
+    /// room. A retry cannot succeed.
+    #[error("messages whose recipient is not in the room: {messages}")]
     #[non_exhaustive]
     NotReceived {
         /// The number of messages.

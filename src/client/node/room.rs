@@ -9,7 +9,7 @@ use crate::{
     base::{
         ids::MemberId,
         limits::ACCESS_TOKEN_BYTES_MAX,
-        room::{Expulsion, MemberAction, RoomError, StateBytes},
+        room::{Expulsion, MemberAction, OverLimit, RoomError, StateBytes},
     },
     client::{
         core::service::MemberQueryKind, driver::members::MemberQuery, members::RoomState,
@@ -133,6 +133,7 @@ impl NodeSender {
         data: impl AsRef<[u8]>,
     ) -> Result<u64, RoomError> {
         let [epoch, version] = [epoch, version].map(|number| number.min(NUMBER_MAX));
+        OverLimit::check_state(data.as_ref().len())?;
         let data = StateBytes(data.as_ref().into());
         self.change(MemberAction::SetState { epoch, version, data }).await
     }

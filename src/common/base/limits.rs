@@ -7,6 +7,10 @@ use std::time::Duration;
 /// The longest client message. It is four times the read size of the original chain server.
 pub const MESSAGE_BYTES_MAX: usize = 4096;
 
+/// The longest text that an application may pass to a node. It bounds a list of URLs, which takes
+/// about 10 KiB with 32 of the longest host names. Most other texts have a far lower limit.
+pub const ARGUMENT_BYTES_MAX: usize = 64 * 1024;
+
 /// The deepest nesting of arrays and objects in a message; the protocols need one level.
 pub const MESSAGE_DEPTH_MAX: usize = 32;
 

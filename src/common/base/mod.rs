@@ -1,6 +1,8 @@
 //! Primitives that every layer uses: identifiers, limits, the clock, text sanitising, the storage
 //! encoding and the async runtime.
 
+#[cfg(feature = "client")]
+pub mod argument;
 pub mod backoff;
 pub mod clock;
 #[cfg(feature = "server")]

@@ -3,7 +3,7 @@
 
 use std::{net::IpAddr, str::FromStr};
 
-use super::sanitise::shorten;
+use super::{argument::clip, sanitise::shorten};
 
 /// An IP network, parsed from text such as `10.77.0.0/24` or `fd00::/8`. An address without a
 /// prefix length stands for itself, and bits beyond the prefix are ignored.
@@ -31,7 +31,7 @@ impl FromStr for IpNetwork {
             let prefix_len = prefix.map_or(Some(bits), |it| it.parse().ok())?;
             (prefix_len <= bits).then_some(Self { address, prefix_len })
         };
-        parse().ok_or_else(|| IpNetworkError { text: text.to_owned() })
+        parse().ok_or_else(|| IpNetworkError { text: clip(text).to_owned() })
     }
 }
 

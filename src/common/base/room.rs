@@ -1,7 +1,7 @@
 //! The requests with which a member changes its room, and their errors. Clients send these
 //! requests, and the registry accepts or refuses them.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -86,23 +86,59 @@ impl Expulsion {
     pub fn new(member: u64, reason: String, ban_ms: u64) -> Self {
         Self { member, reason, ban_ms }
     }
-}
 
-impl Expulsion {
-    pub fn is_within_limits(&self) -> bool {
-        self.reason.len() <= REASON_BYTES_MAX && u128::from(self.ban_ms) <= BAN_MAX.as_millis()
+    pub fn check_limits(&self) -> Result<(), OverLimit> {
+        OverLimit::check_removal(&self.reason, Duration::from_millis(self.ban_ms))
     }
 }
 
 impl MemberAction {
     pub fn check_limits(&self) -> Result<(), RoomError> {
-        let is_within = match self {
-            Self::SetData(data) => data.len() <= PROFILE_DATA_BYTES_MAX,
-            Self::SetState { data, .. } => data.0.len() <= ROOM_STATE_BYTES_MAX,
-            Self::Remove(order) => order.is_within_limits(),
-            Self::SetClosed(_) => true,
-        };
-        is_within.ok_or(RoomError::TooLarge)
+        Ok(match self {
+            Self::SetData(data) => OverLimit::check_data(data),
+            Self::SetState { data, .. } => OverLimit::check_state(data.0.len()),
+            Self::Remove(order) => order.check_limits(),
+            Self::SetClosed(_) => Ok(()),
+        }?)
+    }
+}
+
+/// The value that causes a [`RoomError::TooLarge`]. The checks borrow their arguments, so that a
+/// caller can refuse a value before it copies it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum OverLimit {
+    #[error("the room's state is over its limit of {ROOM_STATE_BYTES_MAX} bytes")]
+    State,
+    #[error("the member's data is over its limit of {PROFILE_DATA_BYTES_MAX} bytes")]
+    Data,
+    #[error("the reason of the removal is over its limit of {REASON_BYTES_MAX} bytes")]
+    Reason,
+    #[error(
+        "the ban is over its limit of {} hours; to keep a user out for longer, issue no token to \
+         that user",
+        BAN_MAX.as_secs() / 3600
+    )]
+    Ban,
+}
+
+impl OverLimit {
+    pub fn check_state(bytes: usize) -> Result<(), Self> {
+        (bytes <= ROOM_STATE_BYTES_MAX).ok_or(Self::State)
+    }
+
+    pub fn check_data(data: &str) -> Result<(), Self> {
+        (data.len() <= PROFILE_DATA_BYTES_MAX).ok_or(Self::Data)
+    }
+
+    pub fn check_removal(reason: &str, ban: Duration) -> Result<(), Self> {
+        (reason.len() <= REASON_BYTES_MAX).ok_or(Self::Reason)?;
+        (ban.as_millis() <= BAN_MAX.as_millis()).ok_or(Self::Ban)
+    }
+}
+
+impl From<OverLimit> for RoomError {
+    fn from(_: OverLimit) -> Self {
+        Self::TooLarge
     }
 }
 
@@ -120,10 +156,11 @@ pub enum RoomError {
     /// No other client of the room has that id.
     #[error("no other member of this room has that id")]
     NoSuchMember,
-    /// A value is over its limit.
+    /// An argument is over its limit.
     #[error(
-        "a value is over its limit: {ROOM_STATE_BYTES_MAX} bytes of state, \
-         {PROFILE_DATA_BYTES_MAX} of member data, {REASON_BYTES_MAX} of reason, or a ban of {} h",
+        "an argument is over its limit: a room's state may have {ROOM_STATE_BYTES_MAX} bytes, a \
+         member's data {PROFILE_DATA_BYTES_MAX}, and the reason of a removal {REASON_BYTES_MAX}; a \
+         ban may last {} hours",
         BAN_MAX.as_secs() / 3600
     )]
     TooLarge,
@@ -150,7 +187,10 @@ pub enum RoomError {
     #[error("the service has not confirmed the change, which may have taken effect")]
     Unconfirmed,
     /// The node has stopped. The outcome of a change that was under way is unknown.
-    #[error("the node has ended; a change that was under way may have taken effect")]
+    #[error(
+        "the node has ended: it has left its room, has detached, or was refused; a change that was \
+         under way may have taken effect"
+    )]
     Ended,
     /// The change is forbidden by an access token's grants or by the back end, even for the host.
     #[error(

@@ -46,6 +46,7 @@ AT(emnet_answer, bytes, 32);
 AT(emnet_answer, members, 48);
 AT(emnet_answer, key, 64);
 AT(emnet_answer, is_expected, 72);
+AT(emnet_answer, is_closed, 73);
 
 AT(emnet_link_stats, round_trip_ms, 0);
 AT(emnet_link_stats, loss, 8);

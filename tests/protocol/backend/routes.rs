@@ -61,9 +61,9 @@ fn a_bad_request_says_why_and_changes_nothing() {
         ("?chain=", Value::Null, 400, "1 to 64"),
         ("/close", json!({"chain": "*"}), 400, "1 to 64"),
         ("/state", state("?"), 400, "base64"),
-        ("/state", state(&"A".repeat(21_848)), 413, "16384"),
+        ("/state", state(&"A".repeat(21_848)), 413, "state is over its limit of 16384"),
         ("/ban", ban("a\n", 1), 400, "printable"),
-        ("/ban", ban("a", u64::MAX), 413, "24 h"),
+        ("/ban", ban("a", u64::MAX), 413, "ban is over its limit of 24 hours"),
         ("/unban", json!({"chain": "a"}), 400, "one of"),
     ] {
         let (found, answer) = call(&service, path, &body);

@@ -69,7 +69,7 @@ class OrderlyExit(WheelCase):
             with self.subTest(name):
                 process, _ = await self.start(source, receive=False)
                 _, stderr = await bounded(process.communicate())
-                self.assertIn(b"have not reached every addressee", stderr)
+                self.assertIn(b"have not reached every recipient", stderr)
                 self.assertEqual(process.returncode, 1)
 
     async def test_an_early_loss_fails_the_exit_after_the_files_are_flushed(self):

@@ -68,6 +68,8 @@ pub struct emnet_answer {
     /// After a failed flush: true if no member that the program could count on has missed a
     /// message, for example because the node was alone, or the recipient was known to have left.
     pub(crate) is_expected: bool,
+    /// Whether the room is closed to newcomers.
+    pub(crate) is_closed: bool,
 }
 
 /// The end of a call. A failed flush has both an answer and a failure.

@@ -1,10 +1,13 @@
 //! Checks and converts the pointers that C passes.
 
 use std::{
-    ffi::{CStr, c_char, c_void},
+    ffi::{c_char, c_void},
+    fmt::Display,
     mem::MaybeUninit,
     slice,
 };
+
+use emnetchain_client::{argument::is_clipped, limits::ARGUMENT_BYTES_MAX};
 
 use crate::error::{Failure, emnet_result::EMNET_TOO_LARGE};
 
@@ -17,14 +20,22 @@ pub(crate) fn cleared<T: Default>(output: Option<&mut MaybeUninit<T>>) -> Option
     output.map(|output| output.write(T::default()))
 }
 
-/// Copies text.
+/// Copies text. Of an overlong one it reads only a prefix, which is still over every limit.
 ///
 /// # Safety
 /// `pointer` is null, or points to text that ends with a zero byte.
 pub(crate) unsafe fn text(name: &str, pointer: *const c_char) -> Result<String, Failure> {
     let pointer = required(name, Some(pointer).filter(|it| !it.is_null()))?;
-    // SAFETY: the caller guarantees the zero byte.
-    let text = unsafe { CStr::from_ptr(pointer) }.to_str();
+    // SAFETY: the caller guarantees the zero byte, and the search ends there.
+    let bytes = unsafe {
+        let size = (0..=ARGUMENT_BYTES_MAX).take_while(|at| *pointer.add(*at) != 0).count();
+        slice::from_raw_parts(pointer.cast::<u8>(), size)
+    };
+    if bytes.len() > ARGUMENT_BYTES_MAX {
+        // The prefix may end inside a character.
+        return Ok(String::from_utf8_lossy(bytes).into_owned());
+    }
+    let text = str::from_utf8(bytes);
     text.map(str::to_owned).map_err(|why| Failure::invalid(format!("`{name}` is not UTF-8: {why}")))
 }
 
@@ -38,7 +49,9 @@ pub(crate) unsafe fn bytes<'a>(
     size: usize,
     limit: usize,
 ) -> Result<&'a [u8], Failure> {
-    check_size("`data`", size, limit)?;
+    if size > limit {
+        return Err(too_large("the message", size, limit));
+    }
     if size == 0 {
         return Ok(&[]);
     }
@@ -47,10 +60,14 @@ pub(crate) unsafe fn bytes<'a>(
     Ok(unsafe { slice::from_raw_parts(data.cast(), size) })
 }
 
-pub(crate) fn check_size(subject: &str, size: usize, limit: usize) -> Result<(), Failure> {
-    if size <= limit {
-        return Ok(());
+/// Checks the size of a text from [`text`].
+pub(crate) fn check_size(subject: &str, text: &str, limit: usize) -> Result<(), Failure> {
+    if is_clipped(text) {
+        return Err(too_large(subject, format!("more than {ARGUMENT_BYTES_MAX}"), limit));
     }
-    let text = format!("{subject} has {size} bytes, over the limit of {limit}");
-    Err(Failure::new(EMNET_TOO_LARGE, text))
+    if text.len() > limit { Err(too_large(subject, text.len(), limit)) } else { Ok(()) }
+}
+
+fn too_large(subject: &str, size: impl Display, limit: usize) -> Failure {
+    Failure::new(EMNET_TOO_LARGE, format!("{subject} has {size} bytes, over the limit of {limit}"))
 }

@@ -54,7 +54,7 @@ impl NodeLife {
     }
 
     pub(crate) fn check_running(&self) -> Result<(), Failure> {
-        if self.closing.initialized() { Err(Failure::ended()) } else { Ok(()) }
+        self.closing.get().map_or(Ok(()), |mode| Err(Failure::closed(*mode)))
     }
 
     /// Orders the node to end. Only the first order counts.

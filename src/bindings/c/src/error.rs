@@ -8,7 +8,10 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use emnetchain_client::client::{DeliveryError, JoinFailed, MembersError, RoomError, SendError};
+use emnetchain_client::{
+    OverLimit,
+    client::{CloseMode, DeliveryError, JoinFailed, MembersError, RoomError, SendError},
+};
 
 use self::emnet_result::*;
 
@@ -102,6 +105,14 @@ impl Failure {
         Self::new(EMNET_ENDED, "the node is leaving or has ended; its last event has the cause")
     }
 
+    /// The failure of a function after the program has ended the node.
+    pub(crate) fn closed(mode: CloseMode) -> Self {
+        let function = if mode == CloseMode::Detach { "emnet_detach" } else { "emnet_leave" };
+        let text =
+            format!("the program has ended this node with {function}(); join with a new node");
+        Self::new(EMNET_ENDED, text)
+    }
+
     pub(crate) fn crashed() -> Self {
         Self::new(EMNET_INTERNAL, emnetchain_guest::with_last_panic("the node has crashed"))
     }
@@ -173,6 +184,12 @@ impl From<RoomError> for Failure {
             _ => EMNET_INTERNAL,
         };
         Self::new(code, error.to_string())
+    }
+}
+
+impl From<OverLimit> for Failure {
+    fn from(value: OverLimit) -> Self {
+        Self::new(EMNET_TOO_LARGE, value.to_string())
     }
 }
 

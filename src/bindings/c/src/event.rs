@@ -48,7 +48,8 @@ pub enum emnet_event_kind {
     /// its `code` is the result's name without the prefix, such as "UNKNOWN_HOST". EMNET_REFUSED
     /// has one of these codes instead:
     ///
-    /// - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
+    /// - "BAD_TOKEN": the room's shared token is wrong, missing or has changed, the room has no
+    ///   token to check the given one against, or the service admits no room of that name.
     /// - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
     /// - "ROOM_CLOSED": the room admits no newcomers.
     /// - "ROOM_FULL": every seat of the room is taken.

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, ffi::c_char, mem::MaybeUninit, path::PathBuf, t
 
 use emnetchain_client::{
     client::{ChainBuilder, CloseMode, GRACE_MAX, IpNetwork, Node},
-    limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SEATS_MAX},
+    limits::{ARGUMENT_BYTES_MAX, PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SEATS_MAX},
 };
 
 use self::emnet_option::*;
@@ -79,10 +79,10 @@ type SetNumber = fn(ChainBuilder, u64) -> ChainBuilder;
 const TEXTS: [(emnet_option, SetText); 8] = [
     (EMNET_OPTION_ROOM, |builder, room| Ok(builder.room(room))),
     (EMNET_OPTION_NAME, |builder, name| {
-        check_size("the name", name.len(), PROFILE_NAME_BYTES_MAX).map(|()| builder.name(name))
+        check_size("the name", name, PROFILE_NAME_BYTES_MAX).map(|()| builder.name(name))
     }),
     (EMNET_OPTION_DATA, |builder, data| {
-        check_size("the data", data.len(), PROFILE_DATA_BYTES_MAX).map(|()| builder.data(data))
+        check_size("the data", data, PROFILE_DATA_BYTES_MAX).map(|()| builder.data(data))
     }),
     (EMNET_OPTION_TOKEN, |builder, token| Ok(builder.token(token))),
     (EMNET_OPTION_ACCESS_TOKEN, |builder, token| Ok(builder.access_token(token))),
@@ -214,6 +214,7 @@ pub unsafe extern "C" fn emnet_options_set_text(
         let value = unsafe { arguments::text("value", value) }?;
         // A trial reports a bad value here, instead of at the join.
         drop(set(Node::builder(""), &value)?);
+        check_size("`value`", &value, ARGUMENT_BYTES_MAX)?;
         options.texts.insert(option, (set, value));
         Ok(())
     })

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use emnetchain_client::OverLimit;
+
 use crate::{
     answer::{emnet_answer, emnet_member_list},
     arguments,
@@ -85,15 +87,19 @@ pub unsafe extern "C" fn emnet_set_state(
     size: usize,
     call: Option<&mut MaybeUninit<Option<Box<emnet_call>>>>,
 ) -> emnet_result {
-    // SAFETY: the header demands `size` readable bytes.
-    let check = || unsafe { arguments::bytes(data, size, EMNET_STATE_BYTES_MAX) }.map(Vec::from);
+    let check = || {
+        OverLimit::check_state(size)?;
+        // SAFETY: the header demands `size` readable bytes.
+        unsafe { arguments::bytes(data, size, EMNET_STATE_BYTES_MAX) }.map(Vec::from)
+    };
     start_call(Change, node, call, check, move |sender, bytes| async move {
         let version = sender.set_state(epoch, version, bytes).await?;
         Ok(emnet_answer { version, ..Default::default() })
     })
 }
 
-/// Starts to replace this member's `data` by text of up to 256 bytes.
+/// Starts to replace this member's `data` by text of up to 256 bytes. Once the call has finished,
+/// emnet_members() has the new data.
 ///
 /// Ownership: copies `data`; free `*call` with emnet_call_free(), or pass NULL for `call` to ignore
 /// the outcome. Threads: any.
@@ -105,13 +111,10 @@ pub unsafe extern "C" fn emnet_set_data(
 ) -> emnet_result {
     // SAFETY: the header demands a final zero byte.
     let check = || unsafe { arguments::text("data", data) };
-    start_call(
-        Change,
-        node,
-        call,
-        check,
-        |sender, data| async move { Ok(sender.set_data(data).await?) },
-    )
+    start_call(Change, node, call, check, |sender, data| async move {
+        OverLimit::check_data(&data)?;
+        Ok(sender.set_data(data).await?)
+    })
 }
 
 /// As the host or a moderator, starts to remove a member, and all other members of its user. They
@@ -131,7 +134,9 @@ pub unsafe extern "C" fn emnet_remove_member(
     // SAFETY: the header demands a final zero byte.
     let check = || Ok((member.member()?, unsafe { arguments::text("reason", reason) }?));
     start_call(Change, node, call, check, move |sender, (member, reason)| async move {
-        Ok(sender.remove_member(member, reason, Duration::from_millis(ban_ms.into())).await?)
+        let ban = Duration::from_millis(ban_ms.into());
+        OverLimit::check_removal(&reason, ban)?;
+        Ok(sender.remove_member(member, reason, ban).await?)
     })
 }
 
@@ -149,6 +154,20 @@ pub extern "C" fn emnet_set_closed(
     let check = || Ok(is_closed);
     start_call(Change, node, call, check, |sender, is_closed| async move {
         Ok(sender.set_closed(is_closed).await?)
+    })
+}
+
+/// Starts a call whose answer has `is_closed`: whether the room is closed to newcomers. Each call
+/// asks the service.
+///
+/// Ownership: free `*call` with emnet_call_free(). Threads: any.
+#[unsafe(no_mangle)]
+pub extern "C" fn emnet_is_closed(
+    node: Option<&emnet_node>,
+    call: Option<&mut MaybeUninit<Option<Box<emnet_call>>>>,
+) -> emnet_result {
+    start_query(node, call, |sender| async move {
+        Ok(emnet_answer { is_closed: sender.is_closed().await?, ..Default::default() })
     })
 }
 

@@ -3,13 +3,18 @@
 use std::{fs::File, io::Read as _, path::PathBuf};
 
 use emnetchain_client::{
+    argument::is_clipped,
     client::{ChainBuilder, CloseMode, IpNetwork, MemberId, Node, Part},
-    limits::{PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, TOKEN_BYTES},
+    limits::{
+        ARGUMENT_BYTES_MAX, PROFILE_DATA_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS,
+        TOKEN_BYTES,
+    },
+    trim,
 };
 use pyo3::{
     exceptions::{PyTypeError, PyValueError},
     prelude::*,
-    types::{PyByteArray, PyBytes, PyMemoryView},
+    types::{PyByteArray, PyBytes, PyMemoryView, PySlice, PyString},
 };
 
 /// How much of a secret file is checked. A valid file is far shorter.
@@ -31,28 +36,27 @@ impl Options {
     ))]
     #[expect(clippy::too_many_arguments, reason = "they are the keyword arguments of `Node`")]
     fn parse(
-        url: &str,
-        name: String,
-        data: String,
-        token: String,
-        secret_file: Option<PathBuf>,
-        ca: Option<PathBuf>,
-        exclude_networks: Vec<String>,
-        room: Option<String>,
+        url: Text,
+        name: Text,
+        data: Text,
+        token: Text,
+        secret_file: Option<Bound<'_, PyAny>>,
+        ca: Option<Bound<'_, PyAny>>,
+        exclude_networks: Vec<Text>,
+        room: Option<Text>,
         seats: Option<u16>,
         quick_match: bool,
     ) -> PyResult<Self> {
-        let builder = room.into_iter().fold(Node::builder(url), ChainBuilder::room);
+        let (Text(name), Text(data), Text(token)) = (name, data, token);
+        let builder = room.iter().map(|it| &it.0).fold(Node::builder(&url.0), ChainBuilder::room);
         let builder = seats.into_iter().fold(builder, ChainBuilder::seats).quick_match(quick_match);
         emnetchain_client::check_url(&builder)
             .map_err(|it| PyValueError::new_err(it.to_string()))?;
         check_size("name", &name, PROFILE_NAME_BYTES_MAX)?;
         check_size("data", &data, PROFILE_DATA_BYTES_MAX)?;
         check_size("token", trim(&token), *TOKEN_BYTES.end())?;
-        // An unset environment variable often arrives as an empty path.
-        let [secret_file, ca] =
-            [secret_file, ca].map(|path| path.filter(|path| !path.as_os_str().is_empty()));
-        let excluded = exclude_networks.iter().map(|text| text.parse::<IpNetwork>());
+        let (secret_file, ca) = (path("secret_file", secret_file)?, path("ca", ca)?);
+        let excluded = exclude_networks.iter().map(|text| text.0.parse::<IpNetwork>());
         let excluded = excluded.collect::<Result<Vec<_>, _>>();
         let excluded = excluded.map_err(|error| PyValueError::new_err(error.to_string()))?;
         let builder = excluded.into_iter().fold(builder, ChainBuilder::exclude_network);
@@ -97,9 +101,34 @@ impl Options {
     }
 }
 
-/// Removes what the client ignores around a token or a secret.
-fn trim(text: &str) -> &str {
-    text.trim_matches(|c: char| c.is_whitespace() || c == '\u{feff}')
+/// A `str` argument. Of an overlong one, only a prefix is encoded, which is still over every limit.
+pub(crate) struct Text(pub(crate) String);
+
+impl FromPyObject<'_, '_> for Text {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if !value.is_instance_of::<PyString>() {
+            let kind = value.get_type().name()?;
+            return Err(PyTypeError::new_err(format!("expected a str, not {kind}")));
+        }
+        if value.len()? <= ARGUMENT_BYTES_MAX {
+            return value.extract().map(Self);
+        }
+        let prefix = PySlice::new(value.py(), 0, ARGUMENT_BYTES_MAX.cast_signed() + 1, 1);
+        value.get_item(prefix)?.extract().map(Self)
+    }
+}
+
+/// Converts an optional path. An unset environment variable often arrives as an empty path.
+fn path(option: &str, value: Option<Bound<'_, PyAny>>) -> PyResult<Option<PathBuf>> {
+    let Some(value) = value else { return Ok(None) };
+    let path = value.py().import("os")?.call_method1("fspath", (value,))?;
+    match path.len()? {
+        0 => Ok(None),
+        1..=ARGUMENT_BYTES_MAX => path.extract().map(Some),
+        _ => Err(PyValueError::new_err(format!("{option} has {ARGUMENT_BYTES_MAX} bytes at most"))),
+    }
 }
 
 fn check_size(option: &str, text: &str, limit: usize) -> PyResult<()> {
@@ -107,17 +136,26 @@ fn check_size(option: &str, text: &str, limit: usize) -> PyResult<()> {
     if size <= limit {
         return Ok(());
     }
-    Err(PyValueError::new_err(format!("{option} has {limit} bytes of UTF-8 at most, not {size}")))
+    let found = if is_clipped(text) { String::new() } else { format!(", not {size}") };
+    Err(PyValueError::new_err(format!("{option} has {limit} bytes of UTF-8 at most{found}")))
 }
 
 /// Copies a message of at most `limit` bytes.
-pub(crate) fn payload(data: &Bound<'_, PyAny>, limit: usize) -> PyResult<Vec<u8>> {
-    let check = |size: usize| {
+pub(crate) fn message(data: &Bound<'_, PyAny>, limit: usize) -> PyResult<Vec<u8>> {
+    bytes("a message", data, |size| {
         if size <= limit {
             return Ok(());
         }
         Err(PyValueError::new_err(format!("a message has {limit} bytes at most, not {size}")))
-    };
+    })
+}
+
+/// Copies the bytes of a `subject`, once `check` has accepted their number.
+pub(crate) fn bytes(
+    subject: &str,
+    data: &Bound<'_, PyAny>,
+    check: impl Fn(usize) -> PyResult<()>,
+) -> PyResult<Vec<u8>> {
     if let Ok(bytes) = data.cast::<PyBytes>() {
         check(bytes.as_bytes().len())?;
         Ok(bytes.as_bytes().to_vec())
@@ -127,15 +165,15 @@ pub(crate) fn payload(data: &Bound<'_, PyAny>, limit: usize) -> PyResult<Vec<u8>
     } else if data.is_instance_of::<PyMemoryView>() {
         // The stable ABI of Python 3.9 lacks the buffer protocol.
         check(data.getattr("nbytes")?.extract()?)?;
-        payload(&data.call_method0("tobytes")?, limit)
+        bytes(subject, &data.call_method0("tobytes")?, check)
     } else {
         let kind = data.get_type().name()?;
-        Err(PyTypeError::new_err(format!("a message is bytes, not {kind}; a text has .encode()")))
+        Err(PyTypeError::new_err(format!("{subject} is bytes, not {kind}; a text has .encode()")))
     }
 }
 
-pub(crate) fn part(text: &str) -> PyResult<Part> {
-    match text {
+pub(crate) fn part(Text(text): &Text) -> PyResult<Part> {
+    match text.as_str() {
         "head" => Ok(Part::Head),
         "tail" => Ok(Part::Tail),
         _ => Err(PyValueError::new_err(format!(
@@ -145,7 +183,7 @@ pub(crate) fn part(text: &str) -> PyResult<Part> {
     }
 }
 
-pub(crate) fn member_id(text: &str) -> PyResult<MemberId> {
+pub(crate) fn member_id(Text(text): &Text) -> PyResult<MemberId> {
     text.parse().map_err(|error| PyValueError::new_err(format!("{error}, not {}", quote(text))))
 }
 

@@ -1,6 +1,6 @@
 //! The thread on which a node runs.
 
-use std::{io, time::Duration};
+use std::{io, sync::mpsc, time::Duration};
 
 use emnetchain_client::client::{CloseMode, JoinFailed};
 use pyo3::prelude::*;
@@ -30,7 +30,8 @@ impl CloseRequest {
 }
 
 /// Runs `join` on a new thread. It yields the handle for Python, which the operation returns, and a
-/// future that lasts as long as the node. If the operation is cancelled, the handle is dropped.
+/// future that lasts as long as the node. The node runs only once Python has the handle. So if the
+/// operation is cancelled, the service has heard nothing, and keeps no seat for the node.
 ///
 /// The future returns the channel whose closing tells Python that the node has ended. That channel
 /// is dropped after the runtime, because the program may then reuse the numbers of our descriptors.
@@ -42,19 +43,23 @@ where
     Life: Future,
 {
     let (reply, joined) = oneshot::channel();
+    let (confirm, is_taken) = mpsc::channel();
     emnetchain_guest::spawn(move || {
         let mut reply = Some(reply);
         let mut answer = |result| drop(reply.take().map(|reply| reply.send(result)));
         let ended = emnetchain_guest::block_on(async {
             let (handle, life) = join.await?;
             answer(Ok(handle));
-            Ok(life.await)
+            // Awaiting instead would let this thread's runtime start the node's task.
+            Ok(if is_taken.recv().is_ok() { Some(life.await) } else { None })
         });
         if let Err(error) = ended.map_err(JoinFailed::System).flatten() {
             answer(Err(error));
         }
     })?;
-    Ok(Operation::new(async {
-        joined.await.map_err(|_| errors::crashed())?.map_err(errors::join_failed)
+    Ok(Operation::new(async move {
+        let handle = joined.await.map_err(|_| errors::crashed())?.map_err(errors::join_failed)?;
+        confirm.send(()).map_err(|_| errors::crashed())?;
+        Ok(handle)
     }))
 }

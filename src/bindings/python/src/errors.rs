@@ -2,8 +2,9 @@
 
 use std::{error::Error as _, sync::Arc};
 
-use emnetchain_client::client::{
-    DeliveryError, JoinFailed, MembersError, RoomError, Status, Trouble,
+use emnetchain_client::{
+    OverLimit,
+    client::{CloseMode, DeliveryError, JoinFailed, MembersError, RoomError, Status, Trouble},
 };
 use emnetchain_guest::with_last_panic;
 use pyo3::{
@@ -27,13 +28,18 @@ pub(crate) fn explain(text: &str, trouble: Option<&Trouble>) -> String {
     trouble.map_or_else(|| text.to_owned(), |trouble| format!("{text}; {trouble}"))
 }
 
-/// `cause` is the trouble of the node's last event, unless the node has left.
-pub(crate) fn ended(cause: Option<&Trouble>) -> PyErr {
-    match cause {
-        Some(trouble) if trouble.code == Trouble::CRASHED => crashed(),
-        Some(trouble) => PyConnectionError::new_err(describe_end(trouble)),
-        None => PyConnectionError::new_err("this node has left its room"),
+/// `cause` is the trouble of the node's last event.
+pub(crate) fn ended(cause: &Trouble) -> PyErr {
+    if cause.code == Trouble::CRASHED {
+        return crashed();
     }
+    PyConnectionError::new_err(describe_end(cause))
+}
+
+/// The error of a call after the program has ended the node.
+pub(crate) fn closed(mode: CloseMode) -> PyErr {
+    let how = if mode == CloseMode::Detach { "detached from" } else { "left" };
+    PyConnectionError::new_err(format!("this node has {how} its room; join with a new node"))
 }
 
 pub(crate) fn describe_end(trouble: &Trouble) -> String {
@@ -81,6 +87,10 @@ pub(crate) fn room(error: RoomError, trouble: Option<&Trouble>) -> PyErr {
     let trouble =
         trouble.filter(|_| matches!(error, RoomError::Unavailable | RoomError::Unconfirmed));
     class::RoomError::new_err((explain(&error.to_string(), trouble), error.as_str()))
+}
+
+pub(crate) fn too_large(value: OverLimit) -> PyErr {
+    class::RoomError::new_err((value.to_string(), RoomError::from(value).as_str()))
 }
 
 pub(crate) fn members_reason(error: MembersError) -> &'static str {

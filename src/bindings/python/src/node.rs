@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     task::{Context, Poll, Waker, ready},
     time::Duration,
 };
@@ -13,7 +13,10 @@ use emnetchain_client::client::{
     ChainBuilder, CloseMode, DeliveryError, LinkInfo, LinkStats, MembersError, Node, NodeEvent,
     NodeSender, Part, PeerInfo, RoomError, SendError, Status, Trouble,
 };
-use emnetchain_client::limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX};
+use emnetchain_client::{
+    OverLimit,
+    limits::{LINK_MESSAGE_BYTES_MAX, RELIABLE_BYTES_MAX, UNRELIABLE_BYTES_MAX},
+};
 use emnetchain_guest::ProcessLocal;
 use pyo3::{
     exceptions::{PyRuntimeError, PyValueError},
@@ -22,7 +25,7 @@ use pyo3::{
 use tokio::sync::watch;
 
 use crate::{
-    arguments::{self, Options},
+    arguments::{self, Options, Text},
     engine::{self, CloseRequest, HURRIED_LINGER},
     errors,
     events::{self, Converted, ExplainedEvent},
@@ -49,6 +52,8 @@ struct NodeChannels {
 struct SharedNode {
     sender: NodeSender,
     abandon_mode: CloseMode,
+    /// How the program has first asked the node to end.
+    close_mode: OnceLock<CloseMode>,
     reader: Mutex<Reader>,
     /// Queues the waiting readers, because the node wakes only one.
     turn: tokio::sync::Mutex<()>,
@@ -78,7 +83,7 @@ impl NodeHandle {
         receive: bool,
         event_queue_bytes: Option<usize>,
         direct_links: bool,
-        access_token: &str,
+        access_token: Text,
         watch_room: bool,
         grace: f64,
         watch_away: bool,
@@ -92,7 +97,7 @@ impl NodeHandle {
             .watch_delivery(watch_delivery)
             .receive(receive)
             .direct_links(direct_links)
-            .access_token(access_token)
+            .access_token(access_token.0)
             .watch_room(watch_room)
             .grace(Duration::from_secs_f64(grace))
             .watch_away(watch_away);
@@ -102,6 +107,7 @@ impl NodeHandle {
             let shared = Arc::new(SharedNode {
                 sender: node.sender(),
                 abandon_mode,
+                close_mode: OnceLock::new(),
                 reader: Mutex::new(Reader { node: Some(node), ..Reader::default() }),
                 turn: tokio::sync::Mutex::default(),
                 last_error: Mutex::default(),
@@ -138,13 +144,14 @@ impl NodeHandle {
     /// Sends to one member, or to all.
     fn send(
         &self,
-        to: Option<&str>,
+        to: Option<Text>,
         data: &Bound<'_, PyAny>,
         reliable: bool,
     ) -> PyResult<Option<Operation>> {
-        let (to, shared) = (to.map(arguments::member_id).transpose()?, Arc::clone(self.running()?));
+        let to = to.as_ref().map(arguments::member_id).transpose()?;
+        let shared = Arc::clone(self.running()?);
         let limit = if reliable { RELIABLE_BYTES_MAX } else { UNRELIABLE_BYTES_MAX };
-        let bytes = arguments::payload(data, limit)?;
+        let bytes = arguments::message(data, limit)?;
         let waiting = Operation::unless_ready(async move {
             let sent = match (to, reliable) {
                 (None, true) => shared.sender.broadcast(bytes).await,
@@ -159,11 +166,11 @@ impl NodeHandle {
 
     fn send_to_neighbour(
         &self,
-        part: &str,
+        part: Text,
         data: &Bound<'_, PyAny>,
     ) -> PyResult<Option<Operation>> {
-        let (part, shared) = (arguments::part(part)?, Arc::clone(self.running()?));
-        let bytes = arguments::payload(data, LINK_MESSAGE_BYTES_MAX)?;
+        let (part, shared) = (arguments::part(&part)?, Arc::clone(self.running()?));
+        let bytes = arguments::message(data, LINK_MESSAGE_BYTES_MAX)?;
         let waiting = Operation::unless_ready(async move {
             let sent = shared.sender.send_to_neighbour(part, bytes).await;
             sent.map_err(|error| shared.send_error(error))
@@ -176,8 +183,8 @@ impl NodeHandle {
         self.awaiting(Awaited::Confirmation, Operation::new(async move { shared.flush().await }))
     }
 
-    fn flush_to(&self, id: &str) -> PyResult<Operation> {
-        let to = arguments::member_id(id)?;
+    fn flush_to(&self, id: Text) -> PyResult<Operation> {
+        let to = arguments::member_id(&id)?;
         let sender = self.shared()?.sender.clone();
         let operation = Operation::new(async move {
             let flushed = sender.flush_to(to).await;
@@ -220,12 +227,13 @@ impl NodeHandle {
         self.awaiting(Awaited::Members, operation)
     }
 
-    fn set_access_token(&self, token: String) -> PyResult<Operation> {
-        self.in_room(|node| async move { node.set_access_token(token).await })
+    fn set_access_token(&self, token: Text) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.set_access_token(token.0).await })
     }
 
-    fn set_data(&self, data: String) -> PyResult<Operation> {
-        self.in_room(|node| async move { node.set_data(data).await })
+    fn set_data(&self, data: Text) -> PyResult<Operation> {
+        OverLimit::check_data(&data.0).map_err(errors::too_large)?;
+        self.in_room(|node| async move { node.set_data(data.0).await })
     }
 
     fn state(&self) -> PyResult<Operation> {
@@ -233,19 +241,28 @@ impl NodeHandle {
     }
 
     fn set_state(&self, data: &Bound<'_, PyAny>, epoch: u64, version: u64) -> PyResult<Operation> {
-        let bytes = arguments::payload(data, usize::MAX)?;
+        let check = |size| OverLimit::check_state(size).map_err(errors::too_large);
+        let bytes = arguments::bytes("the room's state", data, check)?;
         self.in_room(|node| async move { node.set_state(epoch, version, bytes).await })
     }
 
-    fn remove_member(&self, id: &str, reason: String, ban: f64) -> PyResult<Operation> {
-        let (id, time) = (arguments::member_id(id)?, Duration::try_from_secs_f64(ban));
-        let ban =
-            time.map_err(|_| PyValueError::new_err(format!("ban is in seconds, not {ban}")))?;
-        self.in_room(|node| async move { node.remove_member(id, reason, ban).await })
+    fn remove_member(&self, id: Text, reason: Text, ban: f64) -> PyResult<Operation> {
+        let id = arguments::member_id(&id)?;
+        let ban = match Duration::try_from_secs_f64(ban) {
+            Ok(ban) => ban,
+            Err(_) if ban > 0.0 => Duration::MAX,
+            Err(_) => return Err(PyValueError::new_err(format!("ban is in seconds, not {ban}"))),
+        };
+        OverLimit::check_removal(&reason.0, ban).map_err(errors::too_large)?;
+        self.in_room(|node| async move { node.remove_member(id, reason.0, ban).await })
     }
 
     fn set_closed(&self, is_closed: bool) -> PyResult<Operation> {
         self.in_room(|node| async move { node.set_closed(is_closed).await })
+    }
+
+    fn is_closed(&self) -> PyResult<Operation> {
+        self.in_room(|node| async move { node.is_closed().await })
     }
 
     fn id(&self) -> PyResult<Option<String>> {
@@ -260,8 +277,8 @@ impl NodeHandle {
         Ok(self.shared()?.sender.key().to_string())
     }
 
-    fn path_to(&self, id: &str) -> PyResult<String> {
-        Ok(self.shared()?.sender.path_to(arguments::member_id(id)?).to_string())
+    fn path_to(&self, id: Text) -> PyResult<String> {
+        Ok(self.shared()?.sender.path_to(arguments::member_id(&id)?).to_string())
     }
 
     fn link_stats(&self) -> PyResult<BTreeMap<String, Converted<LinkStats>>> {
@@ -287,12 +304,12 @@ impl NodeHandle {
         Ok(Converted(self.shared()?.sender.status()))
     }
 
-    fn neighbour(&self, part: &str) -> PyResult<Option<Converted<PeerInfo>>> {
-        Ok(events::neighbour(&self.shared()?.sender.status(), arguments::part(part)?))
+    fn neighbour(&self, part: Text) -> PyResult<Option<Converted<PeerInfo>>> {
+        Ok(events::neighbour(&self.shared()?.sender.status(), arguments::part(&part)?))
     }
 
-    fn link(&self, part: &str) -> PyResult<Option<Converted<(Part, LinkInfo)>>> {
-        let part = arguments::part(part)?;
+    fn link(&self, part: Text) -> PyResult<Option<Converted<(Part, LinkInfo)>>> {
+        let part = arguments::part(&part)?;
         Ok(self.shared()?.sender.link(part).map(|info| Converted((part, info))))
     }
 
@@ -350,7 +367,8 @@ impl NodeHandle {
 
     fn running(&self) -> PyResult<&Arc<SharedNode>> {
         let NodeChannels { shared, close, .. } = self.0.get()?;
-        if close.borrow().is_some() { Err(errors::ended(None)) } else { Ok(shared) }
+        let is_closing = close.borrow().is_some();
+        if is_closing { Err(shared.closed_by_program()) } else { Ok(shared) }
     }
 
     fn awaiting(&self, awaited: Awaited, operation: Operation) -> PyResult<Operation> {
@@ -371,7 +389,8 @@ impl NodeHandle {
     }
 
     fn request(&self, new: CloseRequest) -> PyResult<()> {
-        let close = &self.0.get()?.close;
+        let NodeChannels { shared, close, .. } = self.0.get()?;
+        shared.close_mode.get_or_init(|| new.mode);
         close.send_modify(|request| request.get_or_insert(new).is_hurried |= new.is_hurried);
         Ok(())
     }
@@ -394,7 +413,12 @@ impl SharedNode {
 
     fn ended(&self) -> PyErr {
         let crash = errors::crash_in(self.sender.status());
-        errors::ended(crash.or_else(|| lock(&self.reader).find_refusal()).as_deref())
+        let cause = crash.or_else(|| lock(&self.reader).find_refusal());
+        cause.map_or_else(|| self.closed_by_program(), |cause| errors::ended(&cause))
+    }
+
+    fn closed_by_program(&self) -> PyErr {
+        errors::closed(self.close_mode.get().copied().unwrap_or(self.abandon_mode))
     }
 
     fn members_error(&self, error: MembersError) -> PyErr {

@@ -48,13 +48,19 @@ export class WorkerConnection {
   }
 
   async leave(isLeaving: boolean): Promise<void> {
+    this.explainEnd(`this node has ${isLeaving ? "left" : "detached from"} its room; call join for a new node`);
     if (this.#backlog) await this.#backlog;
-    if (this.#hasEnded && this.#ended === ENDED) return;
+    if (this.#hasEnded && this.#ended.code === ENDED.code) return;
     try {
       await this.#request(undefined, (id) => this.post({ type: "end", id, isLeaving }));
     } finally {
       this.end();
     }
+  }
+
+  /** Names the cause in the errors of later calls. The first cause counts. */
+  explainEnd(message: string): void {
+    if (this.#ended === ENDED) this.#ended = { ...ENDED, message };
   }
 
   /** Stops the worker at once. */
@@ -94,7 +100,8 @@ export class WorkerConnection {
     signal?.removeEventListener("abort", cancel);
     if ("value" in outcome) return outcome.value;
     if (outcome.error.code === "aborted") signal?.throwIfAborted();
-    throw new EMNetChainError(outcome.error);
+    const isExplained = outcome.error.code === ENDED.code && this.#ended !== ENDED;
+    throw new EMNetChainError(isExplained ? this.#ended : outcome.error);
   }
 
   #handle(message: ToPage): void {

@@ -1,11 +1,11 @@
 // Decides which node has the identity of a tab or a process: its secret and its key.
 //
-// | state   | a further `join`       | next state                                    |
-// |---------|------------------------|-----------------------------------------------|
-// | free    | takes the identity     | joining                                       |
-// | joining | waits                  | joined; free if the join fails or is aborted  |
-// | joined  | gets one for its life  | ending on `detach`; free when the node ends   |
-// | ending  | waits                  | free when the node ends                       |
+// | state   | a further `join`       | next state                                     |
+// |---------|------------------------|------------------------------------------------|
+// | free    | takes the identity     | joining                                        |
+// | joining | waits                  | joined; ending if the join fails or is aborted |
+// | joined  | gets one for its life  | ending on `detach`; free when the node ends    |
+// | ending  | waits                  | free when the node ends                        |
 //
 // `leave` discards the identity in any state, and a new one is free at once.
 
@@ -25,11 +25,13 @@ export interface IdentityStore {
   discard?(identity: string): void;
 }
 
-export type LifeStep = "joined" | "detach" | "leave" | "ended";
+export type LifeStep = "joined" | "withdraw" | "detach" | "leave" | "ended";
 
 /** A node's use of an identity. */
 export interface Lease {
   readonly identity: string;
+  /** Whether the identity's last node here has detached, so the program wants to keep its member. */
+  readonly wasDetached: boolean;
   report(step: LifeStep): void;
 }
 
@@ -50,6 +52,9 @@ class Holder {
 /** By the store's name. An identity that is not here is free. */
 const holders = new Map<string, Holder>();
 
+/** The names of the stores whose last node has detached. */
+const detached = new Set<string>();
+
 export function newIdentity(): string {
   return btoa(String.fromCharCode(...crypto.getRandomValues(new Uint8Array(IDENTITY_BYTES))));
 }
@@ -65,7 +70,7 @@ export async function predecessorEnded({ name }: IdentityStore): Promise<void> {
 
 export async function claimIdentity(store: IdentityStore, signal: AbortSignal): Promise<Lease> {
   for (let other; (other = holders.get(store.name)); ) {
-    if (other.state === "joined") return { identity: store.substitute(), report: () => undefined };
+    if (other.state === "joined") return { identity: store.substitute(), wasDetached: false, report: () => undefined };
     await unlessAborted(other.changed(), signal);
   }
   const holder = new Holder();
@@ -79,6 +84,8 @@ export async function claimIdentity(store: IdentityStore, signal: AbortSignal): 
     throw error;
   });
   const report = (step: LifeStep): void => {
+    if (step === "detach") detached.add(store.name);
+    if (step === "joined" || step === "leave") detached.delete(store.name);
     if (step === "joined") {
       // The clean-up of a component that has gone meanwhile comes before the joins that wait.
       inNextTask(() => {
@@ -93,5 +100,5 @@ export async function claimIdentity(store: IdentityStore, signal: AbortSignal): 
       holder.enter("ending");
     }
   };
-  return { identity, report };
+  return { identity, wasDetached: detached.has(store.name), report };
 }

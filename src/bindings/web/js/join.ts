@@ -2,6 +2,7 @@
 
 import { platform } from "#platform";
 
+import { ARGUMENT_BYTES_MAX, bounded, checkType, invalid } from "./arguments.js";
 import { fromBase64 } from "./embedded.js";
 import { describe, EMNetChainError, type ErrorFields } from "./error.js";
 import type { NodeEvent } from "./events.js";
@@ -17,6 +18,7 @@ const JOIN_TIMEOUT_MS = 15_000;
 
 const GRACE_MAX_MS = 30_000;
 const SEATS_MAX = 256;
+const URLS_MAX = 32;
 
 export interface JoinOptions extends CallOptions {
   /**
@@ -60,7 +62,7 @@ export interface JoinOptions extends CallOptions {
   identityFile?: string;
 }
 
-const OPTION_TYPES: Record<string, string | undefined> = {
+const OPTION_TYPES: Record<string, "string" | "number" | "boolean" | undefined> = {
   room: "string",
   seats: "number",
   quickMatch: "boolean",
@@ -76,26 +78,29 @@ const OPTION_TYPES: Record<string, string | undefined> = {
   identityFile: "string",
 } satisfies Record<keyof Omit<JoinOptions, "signal">, string>;
 
-/** A misspelt `accessToken` must not pass in silence. */
-function checkOptions(options: object): void {
-  for (const [name, value] of Object.entries(options)) {
+/** A misspelt `accessToken` must not pass in silence. Returns options that are cheap to copy. */
+function checkOptions(options: JoinOptions): JoinOptions {
+  const entries = Object.entries(options).map(([name, value]: [string, unknown]): [string, unknown] => {
     const type = OPTION_TYPES[name];
     if (!type) throw new TypeError(`join has no option ${JSON.stringify(name.slice(0, 100))}`);
-    if (value !== undefined && typeof value !== type) {
-      throw new TypeError(`the option ${name} must be a ${type}`);
-    }
+    return [name, value === undefined ? value : bounded(checkType(`the option ${name}`, value, type))];
+  });
+  for (const name of ["room", "identityFile"] as const) {
+    // The errors about these two would quote the stand-in.
+    if (bounded(options[name]) !== options[name]) throw invalid(`the option ${name} is longer than ${String(ARGUMENT_BYTES_MAX)} bytes`);
   }
+  return Object.fromEntries(entries);
 }
 
 /** Returns whole milliseconds, as the engine takes them. */
 function checkGrace(graceMs = 0): number {
   if (graceMs >= 0 && graceMs <= GRACE_MAX_MS) return Math.round(graceMs);
-  throw new EMNetChainError({ code: "invalid", message: `graceMs is 0 to ${String(GRACE_MAX_MS)}, not ${String(graceMs)}` });
+  throw invalid(`graceMs is 0 to ${String(GRACE_MAX_MS)}, not ${String(graceMs)}`);
 }
 
 function checkSeats(seats = 1): void {
   if (Number.isInteger(seats) && seats >= 1 && seats <= SEATS_MAX) return;
-  throw new EMNetChainError({ code: "invalid", message: `seats is 1 to ${String(SEATS_MAX)}, not ${String(seats)}` });
+  throw invalid(`seats is 1 to ${String(SEATS_MAX)}, not ${String(seats)}`);
 }
 
 /** All rooms of a pool share an identity, so a page keeps its seat whether it names the pool or its room. */
@@ -105,9 +110,21 @@ function identityName(urls: string[], { seats, quickMatch }: JoinOptions): strin
   return `emnetchain ${rooms.sort().join(" ")}`;
 }
 
+/** Returns each URL of the argument. As in the other languages, commas separate URLs. */
+function listUrls(argument: string | URL | readonly (string | URL)[]): string[] {
+  const texts = (Array.isArray(argument) ? argument.slice(0, URLS_MAX + 1) : [argument]).map(String);
+  if (texts.reduce((sum, text) => sum + text.length, 0) > ARGUMENT_BYTES_MAX) {
+    throw invalid(`a URL or a list of them has at most ${String(ARGUMENT_BYTES_MAX)} bytes`);
+  }
+  // User info is an error. It may have a comma, and a part of it must not be taken for a host.
+  const urls = texts.flatMap((text) => (text.includes("@") ? text : text.split(",")));
+  if (urls.length > URLS_MAX) throw invalid(`give from 1 to ${String(URLS_MAX)} URLs`);
+  return urls.map(resolve);
+}
+
 /** As for a WebSocket, a path is on the page's own server, and HTTP stands for its scheme. */
-function resolve(url: string | URL): string {
-  const text = String(url).trim();
+function resolve(url: string): string {
+  const text = url.trim();
   const isPath = text.startsWith("/") && typeof location !== "undefined";
   return (isPath ? new URL(text, location.href).href : text).replace(/^http(s?):/, "ws$1:");
 }
@@ -117,12 +134,12 @@ function withRoom(url: string, room: string | undefined): string {
   if (room === undefined) return url;
   if (!/^([\w.-]{1,64}|[\w.-]{1,40}~\d+(~\d*)?)$/.test(room)) {
     const message = `${JSON.stringify(room.slice(0, 100))} is not a room's name (1 to 64 ASCII letters, digits, "-", "." and "_"); write it like ada.notes`;
-    throw new EMNetChainError({ code: "invalid", message });
+    throw invalid(message);
   }
   const [, service = "", path = "/", query = ""] = /^((?:[\w+]+:\/\/)?[^/?#]*)(\/[^?#]*)?(.*)$/s.exec(url) ?? [];
   if (!path.endsWith("/")) {
     const message = "the URL names a room, and so does the option room; if its path is that of a proxy, end it with a slash";
-    throw new EMNetChainError({ code: "invalid", message });
+    throw invalid(message);
   }
   return service + path + room + query;
 }
@@ -132,15 +149,22 @@ function unavailable(urls: string[], trouble = "the service does not answer"): E
   return { code: "unavailable", message: obstacle ? `${obstacle}. If it has both: ${trouble}` : trouble };
 }
 
-/** Runs a node until it has the members, or `limit` aborts. */
+/** Runs a node until it has the members, or `limit` aborts. A node that fails ends by itself. */
 function enter(
   [engine, thread, lease]: [EngineCode, EngineThread, Lease],
   options: JoinRequest["options"],
   limit: AbortSignal,
 ): Promise<Node> {
   return new Promise((resolve, reject) => {
-    limit.throwIfAborted();
     let isJoining = true;
+    let hasFailed = false;
+    const stop = (error: ErrorFields): void => {
+      finish();
+      hasFailed = true;
+      warnings.stop();
+      withdraw();
+      reject(new EMNetChainError(error));
+    };
     const giveUp = (): void => stop({ ...unavailable(options.urls, node.trouble?.text), cause: thread.dialError?.() });
     const finish = (): void => {
       isJoining = false;
@@ -148,6 +172,7 @@ function enter(
     };
     const warnings = new Warnings();
     const observe = (event: NodeEvent): void => {
+      if (hasFailed) return;
       warnings.observe(event, isJoining);
       if (!isJoining) return;
       if (event.type === "close") {
@@ -162,24 +187,25 @@ function enter(
         stop({ code: event.trouble.code, message: event.trouble.text + place, cause: thread.dialError?.() });
       }
     };
-    const [node, stop] = Node.start(thread, lease, { engine, options, identity: fromBase64(lease.identity) }, observe);
+    const [node, withdraw] = Node.start(thread, lease, { engine, options, identity: fromBase64(lease.identity) }, observe);
     limit.addEventListener("abort", giveUp);
   });
 }
 
 /**
- * Joins the room at a URL such as `wss://chain.example/blue`, or at any of several. It resolves
- * once the node has its id, the members and the host. From then on the node reconnects by itself.
+ * Joins the room at a URL such as `wss://chain.example/blue`, or at any of several, given as an
+ * array or separated by commas. It resolves once the node has its id, the members and the host.
+ * From then on the node reconnects by itself. A join that fails or is aborted leaves the room.
  */
 export async function join(
   url: string | URL | readonly (string | URL)[],
-  { signal, ...options }: JoinOptions = {},
+  { signal, ...given }: JoinOptions = {},
 ): Promise<Node> {
   signal?.throwIfAborted();
-  checkOptions(options);
+  const options = checkOptions(given);
   checkSeats(options.seats);
   const graceMs = checkGrace(options.graceMs);
-  const urls = [url].flat().map(resolve);
+  const urls = listUrls(url);
   const roomUrls = urls.map((it) => withRoom(it, options.room));
   const store = platform.identityStore(identityName(roomUrls, options), options.identityFile);
   const timeout = new AbortController();
@@ -190,17 +216,20 @@ export async function join(
   const ready = unlessAborted(Promise.all(parts), limit);
   const lookup = platform.lookUp?.(urls) ?? Promise.resolve([]);
   let timer;
+  let hasNode = false;
   try {
     // The timeout is for the service, which is to blame for neither of these.
     await Promise.race([ready, Promise.all([engine, predecessorEnded(store)])]);
     timer = setTimeout(() => timeout.abort(new EMNetChainError(unavailable(urls))), JOIN_TIMEOUT_MS);
     const [started, addresses] = await Promise.all([ready, unlessAborted(lookup, limit)]);
+    limit.throwIfAborted();
+    hasNode = true;
     const node = await enter(started, { ...options, urls, addresses, graceMs }, limit);
     // A listener lets the events pass.
     if (options.receive === false) node.addEventListener("close", () => undefined);
     return node;
   } catch (error) {
-    void Promise.allSettled([thread.then((it) => it.stop()), lease.then((it) => it.report("ended"))]);
+    if (!hasNode) void Promise.allSettled([thread.then((it) => it.stop()), lease.then((it) => it.report("ended"))]);
     signal?.throwIfAborted();
     if (error instanceof EMNetChainError) throw error;
     throw new EMNetChainError({ code: "failed", message: `cannot start a node: ${describe(error)}`, cause: error });

@@ -1,5 +1,6 @@
 // What the page and its worker tell each other.
 
+import { bounded } from "./arguments.js";
 import type { ErrorFields } from "./error.js";
 import type { Bytes } from "./payload.js";
 
@@ -19,13 +20,14 @@ export interface JoinRequest {
  * surrogate pair, which UTF-8 cannot hold. It becomes U+FFFD, as in the text of a message.
  */
 export function toEngineJson(value: unknown): string {
-  return JSON.stringify(value, (_, it: unknown) => (typeof it === "string" ? it.replace(/\p{Surrogate}/gu, "\ufffd") : it));
+  return JSON.stringify(value, (_, it: unknown) => (typeof it === "string" ? bounded(it).replace(/\p{Surrogate}/gu, "\ufffd") : it));
 }
 
 /** `Call` in ../src/calls.rs. */
 export type Call =
   | "broadcast"
   | "flush"
+  | "isClosed"
   | "linked"
   | "linkStats"
   | "rejected"

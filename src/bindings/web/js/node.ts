@@ -3,17 +3,16 @@
 // Declares `Symbol.asyncDispose` in projects whose own `lib` lacks it.
 /// <reference lib="esnext.disposable" preserve="true" />
 
+import { checkType, invalid } from "./arguments.js";
 import { type Report, WorkerConnection } from "./connection.js";
 import { EMNetChainError, type ErrorFields } from "./error.js";
 import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
 import type { Lease } from "./identity.js";
 import { ownFields, showFields } from "./inspect.js";
 import type { JoinRequest } from "./messages.js";
-import { type Bytes, type Data, snapshot, withBytes } from "./payload.js";
+import { type Bytes, type Data, LIMITS, snapshot, withBytes } from "./payload.js";
 import type { EngineThread } from "./platform.js";
 import { EventQueue } from "./queue.js";
-
-const UNRELIABLE_BYTES_MAX = 1180;
 
 export interface CallOptions {
   signal?: AbortSignal;
@@ -40,8 +39,13 @@ function roomState(version: number, bytes: Bytes): RoomState {
 
 /** A missing id must not turn a private message into a broadcast. */
 function checkId(id: unknown): string {
-  if (typeof id !== "string") throw new TypeError('the id must be a string, such as "n7"');
-  return id;
+  return checkType("the id", id, "string", ', such as "n7"');
+}
+
+/** Returns whole milliseconds that JSON can hold. The engine checks the limit. */
+function checkBan(banMs: number): number {
+  if (checkType("banMs", banMs, "number") >= 0) return Math.round(Math.min(banMs, Number.MAX_SAFE_INTEGER));
+  throw invalid(`banMs is 0 or more milliseconds, not ${String(banMs)}`);
 }
 
 /**
@@ -91,16 +95,24 @@ export class Node extends EventTarget {
     });
   }
 
-  /** @internal */
+  /**
+   * Also returns a function that ends the node of a join that has failed.
+   * @internal
+   */
   static start(
     thread: EngineThread,
     lease: Lease,
     request: JoinRequest,
     observe: (event: NodeEvent) => void,
-  ): [Node, (error: ErrorFields) => void] {
+  ): [Node, () => void] {
     const node = new Node(thread, lease, observe);
     node.#connection.post({ type: "join", ...request });
-    return [node, (error) => node.#connection.end(error)];
+    const withdraw = (): void => {
+      lease.report("withdraw");
+      // The service may have admitted the node, and would keep its seat for the whole grace.
+      node.#connection.leave(!lease.wasDetached).catch(() => undefined);
+    };
+    return [node, withdraw];
   }
 
   private constructor(thread: EngineThread, lease: Lease, observe: (event: NodeEvent) => void) {
@@ -202,12 +214,13 @@ export class Node extends EventTarget {
 
   /** Replaces the access token, for the next time that the node connects. */
   async setAccessToken(token: string): Promise<void> {
-    await this.#connection.call({ setAccessToken: token });
+    await this.#connection.call({ setAccessToken: checkType("the access token", token, "string") });
   }
 
-  /** Replaces this member's `data` by up to 256 bytes. */
+  /** Replaces this member's `data` by up to 256 bytes. Once it has resolved, `members` has the new data. */
   async setData(data: string, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ setData: data }, signal);
+    const text = checkType("a member's data", data, "string", "; pass an object through JSON.stringify");
+    await this.#connection.call({ setData: text }, signal);
   }
 
   /**
@@ -220,11 +233,11 @@ export class Node extends EventTarget {
     data: Data,
     { signal }: CallOptions = {},
   ): Promise<number> {
-    if (![epoch, version].every(Number.isSafeInteger)) {
+    if (![epoch, version].every((number) => Number.isSafeInteger(number) && number >= 0)) {
       throw new TypeError("setState takes host.epoch and state.version before the data");
     }
     const call = { setState: { epoch, version } };
-    return (await this.#connection.call(call, signal, snapshot(data))) as number;
+    return (await this.#connection.call(call, signal, snapshot(data, LIMITS.state))) as number;
   }
 
   /** As the host, removes a member, and bans it for up to 24 hours. */
@@ -232,12 +245,18 @@ export class Node extends EventTarget {
     id: string,
     { reason = "", banMs = 0, signal }: CallOptions & { reason?: string; banMs?: number } = {},
   ): Promise<void> {
-    await this.#connection.call({ removeMember: { id, reason, banMs: Math.round(banMs) } }, signal);
+    const removal = { id: checkId(id), reason: checkType("the reason", reason, "string"), banMs: checkBan(banMs) };
+    await this.#connection.call({ removeMember: removal }, signal);
   }
 
   /** As the host, closes the room to newcomers, or opens it. */
   async setClosed(isClosed: boolean, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ setClosed: isClosed }, signal);
+    await this.#connection.call({ setClosed: checkType("isClosed", isClosed, "boolean") }, signal);
+  }
+
+  /** Returns whether the room is closed to newcomers. Each call asks the service. */
+  async isClosed({ signal }: CallOptions = {}): Promise<boolean> {
+    return (await this.#connection.call("isClosed", signal)) as boolean;
   }
 
   /**
@@ -282,7 +301,7 @@ export class Node extends EventTarget {
   }
 
   #sendUnreliable(to: string | undefined, data: Data): void {
-    const body = snapshot(data, UNRELIABLE_BYTES_MAX);
+    const body = snapshot(data, LIMITS.unreliable);
     // One that cannot be sent is lost, as any other may be.
     this.#connection.call({ sendUnreliable: { to } }, undefined, body).catch(() => undefined);
   }
@@ -300,6 +319,7 @@ export class Node extends EventTarget {
       const event = Object.assign(new ChainEvent(type), fields) as NodeEvent | Refusal;
       if (event.type === "refused") {
         this.#refusal = { code: event.trouble.code, message: event.trouble.text };
+        this.#connection.explainEnd(`the service has refused this node: ${event.trouble.text} (${event.trouble.code})`);
       } else {
         const hasBytes = type === "message" || type === "state";
         this.#emit(hasBytes ? withBytes(event, report.bytes) : event, report.cost);

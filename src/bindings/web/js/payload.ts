@@ -8,34 +8,63 @@ export type Bytes = ReturnType<Uint8Array["slice"]>;
 /** A string is sent as UTF-8, and `{ json: value }` as the UTF-8 of that value's JSON. */
 export type Data = string | ArrayBuffer | ArrayBufferView | Blob | { readonly json: unknown };
 
-const MESSAGE_BYTES_MAX = 16 << 20;
+/** @internal */
+export const LIMITS = {
+  reliable: { subject: "the message", bytes: 16 << 20 },
+  unreliable: { subject: "the unreliable message", bytes: 1180 },
+  state: { subject: "the room's state", bytes: 16 << 10 },
+};
 
-function toJson(data: unknown): string {
+type Limit = (typeof LIMITS)[keyof typeof LIMITS];
+
+function checkSize(size: number, { subject, bytes }: Limit): void {
+  if (size > bytes) throw new EMNetChainError({ code: "too_large", message: `${subject} is over its limit of ${String(bytes)} bytes` });
+}
+
+/** Returns a lower bound of the bytes that a value takes in JSON, without those of its children. */
+function leastSize(value: unknown): number {
+  if (typeof value === "string") return value.length;
+  // Each element takes at least a digit and a comma.
+  return Array.isArray(value) || ArrayBuffer.isView(value) ? 2 * ((value as { length?: number }).length ?? 0) : 0;
+}
+
+function toJson(data: unknown, limit: Limit): string {
   // Any further key would be lost in silence.
-  if (Object.keys(data ?? {}).join() !== "json") {
+  if (!Object.hasOwn(Object(data) as object, "json") || Object.keys(data as object).join() !== "json") {
     throw new TypeError("the data must be a string, bytes, a Blob or { json: value }");
   }
-  const text = JSON.stringify((data as { json: unknown }).json) as string | undefined;
+  let size = 0;
+  // It sees each value before that is encoded, and so ends the work once the limit is passed.
+  function measure(this: unknown, key: string, value: unknown): unknown {
+    const isOmitted = value === undefined || typeof value === "function" || typeof value === "symbol";
+    if (!isOmitted) checkSize((size += (Array.isArray(this) ? 0 : key.length) + leastSize(value)), limit);
+    return value;
+  }
+  const text = JSON.stringify((data as { json: unknown }).json, measure) as string | undefined;
   if (text === undefined) throw new TypeError("JSON has no form for this value");
   return text;
 }
 
-function copy(data: Exclude<Data, Blob>): Bytes {
-  if (data instanceof ArrayBuffer) return new Uint8Array(data.slice(0));
-  if (ArrayBuffer.isView(data)) return new Uint8Array(data.buffer, data.byteOffset, data.byteLength).slice();
-  return new TextEncoder().encode(typeof data === "string" ? data : toJson(data));
+function copy(data: Exclude<Data, Blob>, limit: Limit): Bytes {
+  if (data instanceof ArrayBuffer) return copy(new Uint8Array(data), limit);
+  if (ArrayBuffer.isView(data)) {
+    checkSize(data.byteLength, limit);
+    return new Uint8Array(data.buffer, data.byteOffset, data.byteLength).slice();
+  }
+  const text = typeof data === "string" ? data : toJson(data, limit);
+  // Each unit of UTF-16 takes one to three bytes.
+  checkSize(text.length, limit);
+  return new TextEncoder().encode(text);
 }
 
 /**
  * Returns what no later change of the data affects, so that the caller may reuse it at once.
  * @internal
  */
-export function snapshot(data: Data, limit = MESSAGE_BYTES_MAX): Bytes | Blob {
-  const body = data instanceof Blob ? data : copy(data);
-  const size = body instanceof Blob ? body.size : body.length;
-  if (size <= limit) return body;
-  const message = `the message has ${String(size)} bytes, over the limit of ${String(limit)}`;
-  throw new EMNetChainError({ code: "too_large", message });
+export function snapshot(data: Data, limit = LIMITS.reliable): Bytes | Blob {
+  const body = data instanceof Blob ? data : copy(data, limit);
+  checkSize(body instanceof Blob ? body.size : body.length, limit);
+  return body;
 }
 
 /** @internal */

@@ -16,11 +16,16 @@ export class Warnings {
       this.#trouble = event.trouble.text;
       this.#timer ??= setTimeout(() => console.warn(`emnetchain: still retrying: ${this.#trouble}`), LASTING_MS);
     } else if (event.type === "status" || event.type === "close") {
-      clearTimeout(this.#timer);
-      this.#timer = undefined;
+      this.stop();
     }
     if (event.type === "close" && event.error && !isJoining) {
       console.warn(`emnetchain: the node has ended: ${event.error.message} (${event.error.code})`);
     }
+  }
+
+  /** Cancels the warning about the current trouble. */
+  stop(): void {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
   }
 }

@@ -2,7 +2,9 @@
 
 use std::{fmt::Display, time::Duration};
 
-use emnetchain::client::{DeliveryError, LinkStats, MemberId, NodeSender, RoomError, SendError};
+use emnetchain::client::{
+    DeliveryError, LinkStats, MemberId, NodeSender, RoomError, SendError, browser::OverLimit,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -23,6 +25,7 @@ enum Call {
     SetState { epoch: u64, version: u64 },
     RemoveMember { id: String, reason: String, ban_ms: u64 },
     SetClosed(bool),
+    IsClosed,
 }
 
 /// The fields of an `EMNetChainError`.
@@ -56,6 +59,12 @@ impl From<SendError> for CallError {
 impl From<RoomError> for CallError {
     fn from(error: RoomError) -> Self {
         Self::new(error.as_str(), error)
+    }
+}
+
+impl From<OverLimit> for CallError {
+    fn from(value: OverLimit) -> Self {
+        Self::new(RoomError::from(value).as_str(), value)
     }
 }
 
@@ -108,14 +117,20 @@ pub(crate) async fn perform(
         Call::LinkStats => return Ok(node.link_stats().into_iter().map(link_entry).collect()),
         Call::Rejected => return Ok(node.rejected().into()),
         Call::SetAccessToken(token) => node.set_access_token(token).await?,
-        Call::SetData(data) => node.set_data(data).await?,
+        Call::SetData(data) => {
+            OverLimit::check_data(&data)?;
+            node.set_data(data).await?;
+        }
         Call::SetState { epoch, version } => {
             return Ok(node.set_state(epoch, version, bytes).await?.into());
         }
         Call::RemoveMember { id, reason, ban_ms } => {
-            node.remove_member(member(&id)?, reason, Duration::from_millis(ban_ms)).await?;
+            let (id, ban) = (member(&id)?, Duration::from_millis(ban_ms));
+            OverLimit::check_removal(&reason, ban)?;
+            node.remove_member(id, reason, ban).await?;
         }
         Call::SetClosed(is_closed) => node.set_closed(is_closed).await?,
+        Call::IsClosed => return Ok(node.is_closed().await?.into()),
     }
     Ok(Value::Null)
 }

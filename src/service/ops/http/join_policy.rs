@@ -17,8 +17,10 @@ use super::{
 use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _},
-        limits::{BAN_MAX, BANS_MAX, REASON_BYTES_MAX, TERMS_MAX, TOKEN_BYTES},
-        log, runtime,
+        limits::{BANS_MAX, TERMS_MAX, TOKEN_BYTES},
+        log,
+        room::OverLimit,
+        runtime,
     },
     cluster::membership::change::ChangeError,
     ops::api::{JoinPolicyRequest, OneChain, RemovalRequest},
@@ -189,11 +191,8 @@ enum JoinPolicyError {
     Numbered(String),
     #[error("room {0} has no such member; `EMNetChain room show` lists the ids")]
     NoMember(String),
-    #[error(
-        "the reason may have {REASON_BYTES_MAX} bytes at most, and the ban {} hours",
-        BAN_MAX.as_secs() / 3600
-    )]
-    Removal,
+    #[error(transparent)]
+    Removal(OverLimit),
     #[error("room {0} has no join policy to delete; `EMNetChain room drop` removes its clients")]
     NotMade(String),
     #[error("{}", not_a_room(.0))]
@@ -256,7 +255,7 @@ impl RemovalRequest {
             self.member.parse().map_err(|_| JoinPolicyError::NoMember(quoted(chain)))?;
         let ban_ms = self.ban_seconds.saturating_mul(1000);
         let order = Expulsion::new(member.number(), self.reason.clone(), ban_ms);
-        order.is_within_limits().then_some(order).ok_or(JoinPolicyError::Removal)
+        order.check_limits().map(|()| order).map_err(JoinPolicyError::Removal)
     }
 }
 

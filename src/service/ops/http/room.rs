@@ -1,5 +1,7 @@
 //! `/api/v1/room`: a back end reads and governs one room.
 
+use std::time::Duration;
+
 use axum::{
     Extension, Json,
     extract::{Query, State},
@@ -22,7 +24,8 @@ use super::{
 use crate::{
     base::{
         ids::{ChainName, MemberId, MemberIdExt as _},
-        limits::{BANS_MAX, ROOM_STATE_BYTES_MAX, USER_BYTES_MAX, VIEW_ITEMS_MAX},
+        limits::{BANS_MAX, USER_BYTES_MAX, VIEW_ITEMS_MAX},
+        room::OverLimit,
         runtime,
     },
     ops::api::{
@@ -30,8 +33,8 @@ use crate::{
         StateReport, StateWrite, UnbanRequest,
     },
     registry::{
-        BackEndAction, BackEndCommand, BanTarget, ChainScope, Command, Expulsion, Grants,
-        MemberFacts, RoomError, Serial, StateBytes,
+        BackEndAction, BackEndCommand, BanTarget, ChainScope, Command, Grants, MemberFacts,
+        RoomError, Serial, StateBytes,
     },
     server::is_user,
     storage::RegistryView,
@@ -158,15 +161,10 @@ async fn write_state(
     answer(async {
         let chain = manager.room(&body.chain)?;
         sources.expect_state()?;
-        // Base64 has four characters for every three bytes, so the exact size is checked below.
-        if body.data.len() > ROOM_STATE_BYTES_MAX.div_ceil(3) * 4 {
-            return Err(refusal(RoomError::TooLarge));
-        }
+        // Base64 has four characters for every three bytes.
+        OverLimit::check_state(body.data.trim_end_matches('=').len() * 3 / 4).map_err(too_large)?;
         let data = BASE64_STANDARD.decode(&body.data);
         let data = data.map_err(|_| bad_request("`data` must be padded base64"))?;
-        if data.len() > ROOM_STATE_BYTES_MAX {
-            return Err(refusal(RoomError::TooLarge));
-        }
         let action =
             BackEndAction::SetState { version: body.version, data: StateBytes(data.into()) };
         Ok(StateReport { version: sources.order(&chain, action).await?, data: body.data })
@@ -208,9 +206,7 @@ async fn ban(
     answer(async {
         let (chain, (target, who)) = (manager.room(&chain)?, target_of(user, member)?);
         let ban_ms = seconds.saturating_mul(1000);
-        if !Expulsion::new(0, reason.clone(), ban_ms).is_within_limits() {
-            return Err(refusal(RoomError::TooLarge));
-        }
+        OverLimit::check_removal(&reason, Duration::from_millis(ban_ms)).map_err(too_large)?;
         sources.order(&chain, BackEndAction::Ban { target, reason, ban_ms }).await?;
         let ban = if seconds > 0 { format!(" for at least {seconds} s") } else { String::new() };
         Ok(ApiMessage::Done(format!("{who} is out of room {}{ban}", quoted(&chain))))
@@ -251,6 +247,10 @@ fn target_of(
         (None, Some(Err(_))) => Err(bad_request("`member` must be an id such as n17")),
         (None, None) | (Some(_), Some(_)) => Err(bad_request("give one of `user` and `member`")),
     }
+}
+
+fn too_large(value: OverLimit) -> ApiError {
+    (StatusCode::PAYLOAD_TOO_LARGE, value.to_string())
 }
 
 fn refusal(why: RoomError) -> ApiError {

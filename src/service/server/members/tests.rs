@@ -26,8 +26,14 @@ use crate::{
 
 const LARGE: u16 = 4 * FAN_OUT_BATCH as u16;
 
-const WATCH: PageRequest =
-    PageRequest { from: 0, limit: MEMBER_PAGE_MAX, watch: true, current: true, state: true, closed: false };
+const WATCH: PageRequest = PageRequest {
+    from: 0,
+    limit: MEMBER_PAGE_MAX,
+    watch: true,
+    current: true,
+    state: true,
+    closed: false,
+};
 
 /// Fails any test that encodes a message under the registry's lock.
 impl RegistryReader for Arc<Mutex<Registry>> {

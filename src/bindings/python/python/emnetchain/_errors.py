@@ -56,6 +56,7 @@ class RoomError(Exception):
     - "full": the service has reached its limit on the stored data of rooms.
     - "busy": changes are arriving faster than the service's rate limit allows.
     - "disabled": the service's operator has switched this feature off.
+    - "unsupported": the service is too old for the call.
     - "unavailable": the service could not be reached for 15 seconds.
     - "unconfirmed": the service has not confirmed the change, which may have taken effect.
     - "needs_tls": the access token would cross a public network without TLS.

@@ -14,7 +14,15 @@ from ._errors import Crashed, DeliveryError
 from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
 from ._exit import note_closed, note_opened, release
 from ._monitor import LOG
-from ._native import GRACE_MAX, SEATS_MAX, NodeHandle, Operation, Options
+from ._native import (
+    ARGUMENT_BYTES_MAX,
+    GRACE_MAX,
+    SEATS_MAX,
+    URLS_MAX,
+    NodeHandle,
+    Operation,
+    Options,
+)
 from ._waiting import TimeSlice, block_on, complete
 
 Data = Union[bytes, bytearray, memoryview]
@@ -107,7 +115,11 @@ class _NodeBase:
         if event_queue_bytes is not None and not 0 <= event_queue_bytes <= sys.maxsize:
             raise ValueError(f"event_queue_bytes is a size, not {event_queue_bytes}")
         if isinstance(url, (list, tuple)):
-            url = ",".join(url)
+            # What is cut off would only be copied: the rest is refused for the same reason.
+            url = ",".join(
+                part[: ARGUMENT_BYTES_MAX + 1] if isinstance(part, str) else part
+                for part in url[: URLS_MAX + 1]
+            )
         if not isinstance(url, str):
             raise TypeError(f"url is a str or a list of them, not {type(url).__name__}")
         self._options = Options.parse(
@@ -249,7 +261,7 @@ class Node(_NodeBase):
 
         End it with `leave` or `detach`. Otherwise it flushes and ends when it is garbage-collected,
         or when the interpreter exits. If it then loses messages, it logs that, and the process
-        exits with code 1.
+        exits with code 1. A start that is cancelled has not joined, and takes no seat.
         """
         self._handle = await complete(self._join())
         note_opened(self, self._handle)
@@ -361,7 +373,10 @@ class Node(_NodeBase):
         await complete(self._joined().set_access_token(token))
 
     async def set_data(self, data: str) -> None:
-        """Replace this node's `Member.data` (up to 256 bytes), without rejoining the room."""
+        """Replace this node's `Member.data` (up to 256 bytes), without rejoining the room.
+
+        Once the call has returned, `members` has the new data.
+        """
         await complete(self._joined().set_data(data))
 
     async def state(self) -> State:
@@ -391,6 +406,10 @@ class Node(_NodeBase):
         A member that has lost its connection can still return to a closed room.
         """
         await complete(self._joined().set_closed(bool(is_closed)))
+
+    async def is_closed(self) -> bool:
+        """Return whether the room is closed to newcomers. Each call asks the service."""
+        return await complete(self._joined().is_closed())
 
     async def leave(self) -> None:
         """Flush, and leave the room. Unread events are discarded.
@@ -520,6 +539,10 @@ class BlockingNode(_NodeBase):
     def set_closed(self, is_closed: bool = True, *, timeout: float | None = None) -> None:
         """See `Node.set_closed`."""
         block_on(self._joined().set_closed(bool(is_closed)), timeout)
+
+    def is_closed(self, timeout: float | None = None) -> bool:
+        """See `Node.is_closed`."""
+        return block_on(self._joined().is_closed(), timeout)
 
     def leave(self) -> None:
         """See `Node.leave`."""

@@ -15,8 +15,8 @@ pub(super) use self::state::StatePart;
 use self::{list::MemberList, state::StateCopy};
 use crate::{
     base::{
-        clock::Instant, departure::DepartureReason, ids::MemberId, limits::MEMBER_PAGE_MAX, room::RoomError,
-        sanitise::plain,
+        clock::Instant, departure::DepartureReason, ids::MemberId, limits::MEMBER_PAGE_MAX,
+        room::RoomError, sanitise::plain,
     },
     client::{
         core::action::{MemberAnswer, MemberQueryId, MemberQueryResult},
@@ -243,7 +243,9 @@ impl MemberTracker {
         let Some(host) = self.list.host() else { return };
         for query in self.queries.extract_if(.., |query| is_due(query)) {
             let members = match query.kind {
-                MemberQueryKind::Host | MemberQueryKind::State | MemberQueryKind::Closed => Vec::new(),
+                MemberQueryKind::Host | MemberQueryKind::State | MemberQueryKind::Closed => {
+                    Vec::new()
+                }
                 MemberQueryKind::Members => self.list.members().cloned().collect(),
             };
             let (state, is_closed) = (self.state.get(), query.is_closed);

@@ -46,7 +46,11 @@ fn host(node: u64, epoch: u64) -> Host {
 
 impl Reader {
     fn new(is_watching: bool) -> Self {
-        Self { tracker: MemberTracker::new(is_watching, false, false), now: clock::now(), closed: None }
+        Self {
+            tracker: MemberTracker::new(is_watching, false, false),
+            now: clock::now(),
+            closed: None,
+        }
     }
 
     /// A subscriber that has been told of the members 1, 2 and 3.
@@ -54,7 +58,14 @@ impl Reader {
         let mut reader = Self::new(true);
         assert_eq!(
             reader.request(),
-            Some(PageRequest { from: 0, limit: 1000, watch: true, current: true, state: false, closed: true })
+            Some(PageRequest {
+                from: 0,
+                limit: 1000,
+                watch: true,
+                current: true,
+                state: false,
+                closed: true
+            })
         );
         reader.page(&[(1, 1), (2, 2)], true, (1, 1));
         assert_eq!(reader.events(), [joined(1), joined(2)], "the host follows the whole list");
@@ -168,7 +179,14 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
     reader.query(MemberQueryKind::Host);
     assert_eq!(
         reader.request(),
-        Some(PageRequest { from: 0, limit: 0, watch: false, current: false, state: false, closed: false })
+        Some(PageRequest {
+            from: 0,
+            limit: 0,
+            watch: false,
+            current: false,
+            state: false,
+            closed: false
+        })
     );
     reader.query(MemberQueryKind::Members);
     reader.page(&[], true, (1, 1));
@@ -176,7 +194,14 @@ fn a_query_is_answered_by_pages_that_were_requested_after_it() {
 
     assert_eq!(
         reader.request(),
-        Some(PageRequest { from: 0, limit: 1000, watch: false, current: true, state: false, closed: false })
+        Some(PageRequest {
+            from: 0,
+            limit: 1000,
+            watch: false,
+            current: true,
+            state: false,
+            closed: false
+        })
     );
     for (node, has_more) in [(1, true), (2, true), (3, false)] {
         // Each page renews the timeout. The host leaves before the last one.
