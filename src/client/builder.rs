@@ -139,8 +139,8 @@ impl ChainBuilder {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn room(self, room: impl Into<String>) -> Self {
-        Self { room: Some(room.into()), ..self }
+    pub fn room(self, room: impl AsRef<str>) -> Self {
+        Self { room: Some(clip(room.as_ref()).to_owned()), ..self }
     }
 
     /// Limits the room to this many members, from 1 to 256. A newcomer to a full room is
@@ -176,20 +176,20 @@ impl ChainBuilder {
     }
 
     /// Sets the display name that other members see; see [`NodeOptions::name`].
-    pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.options.name = name.into();
+    pub fn name(mut self, name: impl AsRef<str>) -> Self {
+        self.options.name = clip(name.as_ref()).to_owned();
         self
     }
 
     /// Sets the application data that other members see; see [`NodeOptions::data`].
-    pub fn data(mut self, data: impl Into<String>) -> Self {
-        self.options.data = data.into();
+    pub fn data(mut self, data: impl AsRef<str>) -> Self {
+        self.options.data = clip(data.as_ref()).to_owned();
         self
     }
 
     /// Sets the room's shared token; see [`NodeOptions::token`].
-    pub fn token(mut self, token: impl Into<String>) -> Self {
-        self.options.token = token.into();
+    pub fn token(mut self, token: impl AsRef<str>) -> Self {
+        self.options.token = clip(token.as_ref()).to_owned();
         self
     }
 

@@ -171,7 +171,7 @@ impl BlockingNode {
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
-    pub fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+    pub fn broadcast(&self, message: impl AsRef<[u8]> + Into<Vec<u8>>) -> Result<(), SendError> {
         self.runtime.block_on(self.node.broadcast(message))
     }
 
@@ -179,7 +179,11 @@ impl BlockingNode {
     ///
     /// # Errors
     /// If the message is too large, or the node has stopped.
-    pub fn send_to(&self, to: MemberId, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
+    pub fn send_to(
+        &self,
+        to: MemberId,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
         self.runtime.block_on(self.node.send_to(to, message))
     }
 

@@ -68,8 +68,9 @@ impl NodeSender {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn set_data(&self, data: impl Into<String>) -> Result<(), RoomError> {
-        self.change(MemberAction::SetData(data.into())).await.map(drop)
+    pub async fn set_data(&self, data: impl AsRef<str>) -> Result<(), RoomError> {
+        OverLimit::check_data(data.as_ref())?;
+        self.change(MemberAction::SetData(data.as_ref().to_owned())).await.map(drop)
     }
 
     /// Returns the room's state.
@@ -165,11 +166,12 @@ impl NodeSender {
     pub async fn remove_member(
         &self,
         member: MemberId,
-        reason: impl Into<String>,
+        reason: impl AsRef<str>,
         ban: Duration,
     ) -> Result<(), RoomError> {
+        OverLimit::check_removal(reason.as_ref(), ban)?;
         let ban_ms = u64::try_from(ban.as_millis()).unwrap_or(u64::MAX);
-        let order = Expulsion::new(member.number(), reason.into(), ban_ms);
+        let order = Expulsion::new(member.number(), reason.as_ref().to_owned(), ban_ms);
         self.change(MemberAction::Remove(order)).await.map(drop)
     }
 

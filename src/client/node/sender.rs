@@ -32,6 +32,9 @@ use crate::{
 /// A handle that sends messages and makes requests for a [`Node`](super::Node), from any task or
 /// thread. It can be cloned, and does not keep the node alive.
 ///
+/// A message is a `Vec<u8>`, a `String`, an array, or a reference to bytes or text. It is copied
+/// only if it is borrowed, and only once it is within its limit and the send buffer has room.
+///
 /// # Delivery
 /// A member gets each reliable message once, in the order in which the sender sent them. There is
 /// no order between different senders. This promise covers the messages that are sent after the
@@ -71,8 +74,11 @@ impl NodeSender {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.submit(None, message.into(), false).await
+    pub async fn broadcast(
+        &self,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.submit(None, message, false).await
     }
 
     /// Sends a message of up to 16 MiB reliably to one member, which may be this node. Like
@@ -107,9 +113,9 @@ impl NodeSender {
     pub async fn send_to(
         &self,
         to: MemberId,
-        message: impl Into<Vec<u8>>,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.submit(Some(to), message.into(), false).await
+        self.submit(Some(to), message, false).await
     }
 
     /// Like [`Self::send_to`], but queues the message first and waits for room afterwards, so that
@@ -121,13 +127,6 @@ impl NodeSender {
         // The message was accepted, even if the node ends during this wait.
         let _ = self.shared().send_budget.acquire(BudgetClaim::new(BudgetLane::Repay(to), 0)).await;
         Ok(())
-    }
-
-    /// Like [`Self::send_to`], or with `None` like [`Self::broadcast`], but copies the message only
-    /// once there is room for it. This is for C, where a program retries a send in every frame.
-    #[doc(hidden)]
-    pub async fn send_copy(&self, to: Option<MemberId>, message: &[u8]) -> Result<(), SendError> {
-        self.submit(to, message, false).await
     }
 
     /// Like [`Self::broadcast`], but fails instead of waiting.
@@ -149,16 +148,23 @@ impl NodeSender {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn try_broadcast(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.try_submit(None, message.into())
+    pub fn try_broadcast(
+        &self,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.try_submit(None, message)
     }
 
     /// Like [`Self::send_to`], but fails instead of waiting.
     ///
     /// # Errors
     /// [`SendError::Full`] if the recipient's queue is full, and the errors of [`Self::send_to`].
-    pub fn try_send_to(&self, to: MemberId, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.try_submit(Some(to), message.into())
+    pub fn try_send_to(
+        &self,
+        to: MemberId,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.try_submit(Some(to), message)
     }
 
     /// Sends up to 1,180 bytes to every other member, like UDP: the message may be lost or
@@ -179,8 +185,11 @@ impl NodeSender {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn broadcast_unreliable(&self, message: impl Into<Vec<u8>>) -> Result<(), SendError> {
-        self.submit_unreliable(None, message.into())
+    pub fn broadcast_unreliable(
+        &self,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        self.submit_unreliable(None, message)
     }
 
     /// Like [`Self::broadcast_unreliable`], but to one member.
@@ -201,9 +210,9 @@ impl NodeSender {
     pub fn send_unreliable_to(
         &self,
         to: MemberId,
-        message: impl Into<Vec<u8>>,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.submit_unreliable(Some(to), message.into())
+        self.submit_unreliable(Some(to), message)
     }
 
     /// Sends up to 1,200 bytes reliably to the current neighbour on one side. The message may
@@ -214,12 +223,9 @@ impl NodeSender {
     pub async fn send_to_neighbour(
         &self,
         part: Part,
-        message: impl Into<Vec<u8>>,
+        message: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        let bytes = message.into();
-        if bytes.len() > LINK_MESSAGE_BYTES_MAX {
-            return Err(SendError::TooLarge { size: bytes.len(), limit: LINK_MESSAGE_BYTES_MAX });
-        }
+        let bytes = SendError::check_size(message, LINK_MESSAGE_BYTES_MAX)?.into();
         let command = NeighbourCommand::Send { part, bytes };
         self.commands.send(command).await.map_err(|_| self.ended())
     }
@@ -523,20 +529,28 @@ impl NodeSender {
         self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at, permit })
     }
 
-    fn try_submit(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
+    fn try_submit(
+        &self,
+        to: Option<MemberId>,
+        bytes: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
         let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
         self.check_alive()?;
-        let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.len());
+        let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.as_ref().len());
         let permit = Box::new(self.shared().send_budget.try_acquire(claim)?);
-        self.enqueue(SubmittedMessage { to, bytes, called_at: clock::now(), permit })
+        self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at: clock::now(), permit })
     }
 
     fn enqueue(&self, message: SubmittedMessage) -> Result<(), SendError> {
         self.reliable.send(ReliableCommand::Send(message)).map_err(|_| self.ended())
     }
 
-    fn submit_unreliable(&self, to: Option<MemberId>, bytes: Vec<u8>) -> Result<(), SendError> {
-        let bytes = SendError::check_size(bytes, UNRELIABLE_BYTES_MAX)?;
+    fn submit_unreliable(
+        &self,
+        to: Option<MemberId>,
+        bytes: impl AsRef<[u8]> + Into<Vec<u8>>,
+    ) -> Result<(), SendError> {
+        let bytes = SendError::check_size(bytes, UNRELIABLE_BYTES_MAX)?.into();
         match self.unreliable.try_send(UnreliableCommand { to, bytes }) {
             Ok(()) | Err(mpsc::error::TrySendError::Full(_)) => Ok(()),
             Err(mpsc::error::TrySendError::Closed(_)) => Err(self.ended()),

@@ -52,7 +52,7 @@ pub unsafe extern "C" fn emnet_broadcast(
     guard(|| {
         // SAFETY: the header demands `size` readable bytes.
         let bytes = unsafe { arguments::bytes(data, size, EMNET_RELIABLE_BYTES_MAX) }?;
-        send(node, timeout_ms, async |sender| sender.send_copy(None, bytes).await)
+        send(node, timeout_ms, async |sender| sender.broadcast(bytes).await)
     })
 }
 
@@ -72,7 +72,7 @@ pub unsafe extern "C" fn emnet_send_to(
         let to = to.member()?;
         // SAFETY: the header demands `size` readable bytes.
         let bytes = unsafe { arguments::bytes(data, size, EMNET_RELIABLE_BYTES_MAX) }?;
-        send(node, timeout_ms, async |sender| sender.send_copy(Some(to), bytes).await)
+        send(node, timeout_ms, async |sender| sender.send_to(to, bytes).await)
     })
 }
 
