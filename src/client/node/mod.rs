@@ -4,6 +4,8 @@ mod blocking;
 mod error;
 mod room;
 mod sender;
+#[cfg(test)]
+mod tests;
 
 use std::{
     future::poll_fn,

@@ -81,7 +81,9 @@ static class Interface {
         zoe.SetData("ready").Dispose();
         Check(Expect(ada, EmnetEventKind.Updated).Member.Data == "ready");
         Finish(zoe.SetAccessToken(""));
+        Check(!Finish(zoe.QueryClosed()).IsClosed);
         Finish(ada.SetClosed(true));
+        Check(Finish(zoe.QueryClosed()).IsClosed);
         using (var late = EmnetNode.Join("emnet://127.0.0.1/csharp")) Check(Expect(late, EmnetEventKind.Ended).Code == "ROOM_CLOSED");
         Finish(ada.RemoveMember(zoe.Id.Value, "idle"));
         var last = Expect(zoe, EmnetEventKind.Ended);
@@ -105,6 +107,12 @@ static class Interface {
         Check(Fails(EmnetResult.Invalid, () => new EmnetOptions().Set((EmnetOption)9999, true)).Message.Contains(Emnet.Version));
         Fails(EmnetResult.Invalid, () => EmnetNode.Join("emnet://127.0.0.1/a\0b"));
         Fails(EmnetResult.Invalid, () => node.SetData(null));
+        var state = new byte[1 << 26];
+        var text = new string('x', 1 << 25);
+        long before = GC.GetAllocatedBytesForCurrentThread();
+        Check(Fails(EmnetResult.TooLarge, () => node.SetState(0, 0, state)).Message.Contains("16384"));
+        Check(Fails(EmnetResult.TooLarge, () => Finish(node.SetData(text))).Message.Contains("256"));
+        Check(GC.GetAllocatedBytesForCurrentThread() - before < 1 << 22);
         Fails(EmnetResult.Invalid, () => node.SendTo(Emnet.Nobody, Bytes("x")));
     }
 

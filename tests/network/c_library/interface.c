@@ -3,7 +3,9 @@
 
 #include <pthread.h>
 #include <signal.h>
+#include <sys/resource.h>
 #include <sys/wait.h>
+#include <time.h>
 
 static const char URL[] = "emnet://127.0.0.1";
 static emnet_options *options;
@@ -71,7 +73,7 @@ static void every_send_arrives(void) {
     CHECK(FINISH(emnet_leave(ada, &call)) == EMNET_NOT_RECEIVED);
     CHECK(has(expect(bob, EMNET_EVENT_MESSAGE)->bytes, "bye"));
     CHECK(expect(bob, EMNET_EVENT_DOWN)->side == EMNET_TAIL && *event->text && *event->code);
-    FAILS(emnet_broadcast(ada, "late", 4, 0), EMNET_ENDED, "ended");
+    FAILS(emnet_broadcast(ada, "late", 4, 0), EMNET_ENDED, "ended this node with emnet_leave");
     CHECK(expect(ada, EMNET_EVENT_ENDED)->result == EMNET_NOT_RECEIVED && strcmp(event->code, "NOT_RECEIVED") == 0);
     emnet_event_free(event);
     CHECK(emnet_next_event(ada, EMNET_FOREVER, &event) == EMNET_ENDED && !event);
@@ -128,9 +130,15 @@ static void the_host_runs_its_room(void) {
     OK(emnet_set_data(bob, "ready", NULL));
     CHECK(strcmp(expect(ada, EMNET_EVENT_UPDATED)->member->data, "ready") == 0);
 
+    OK(FINISH(emnet_set_data(bob, "set", &call)));
+    OK(FINISH(emnet_members(bob, &call)));
+    CHECK(strcmp(answer->members.items[1]->data, "set") == 0);
+
+    CHECK(FINISH(emnet_is_closed(bob, &call)) == EMNET_OK && !answer->is_closed);
     OK(emnet_set_closed(ada, false, NULL));
     OK(emnet_set_closed(ada, true, NULL));
     OK(FINISH(emnet_remove_member(ada, bob_id, "idle", 1000, &call)));
+    CHECK(FINISH(emnet_is_closed(ada, &call)) == EMNET_OK && answer->is_closed);
     CHECK(expect(bob, EMNET_EVENT_ENDED)->result == EMNET_REFUSED);
     CHECK(strcmp(event->code, "REMOVED") == 0 && strstr(event->text, "idle"));
     CHECK(expect(ada, EMNET_EVENT_LEFT)->id == bob_id && strcmp(event->code, "removed") == 0);
@@ -333,6 +341,32 @@ static void bad_input_gets_a_code_and_a_message(void) {
     OK(FINISH(emnet_flush(ada, &call)));
 }
 
+static long peak_kib(void) {
+    struct rusage usage;
+    CHECK(getrusage(RUSAGE_SELF, &usage) == 0);
+    return usage.ru_maxrss;
+}
+
+static void a_huge_argument_is_refused_at_once_and_by_its_own_limit(void) {
+    enum { SIZE = 1 << 28 };
+    char *huge = calloc(SIZE + 1, 1);
+    memset(huge, 'x', SIZE);
+    join(&ada, "ada");
+    const long peak = peak_kib();
+    const clock_t start = clock();
+    emnet_node *node;
+    FAILS(emnet_set_state(ada, 0, 0, huge, SIZE, NULL), EMNET_TOO_LARGE, "state is over its limit of 16384");
+    FAILS(FINISH(emnet_set_data(ada, huge, &call)), EMNET_TOO_LARGE, "data is over its limit of 256");
+    FAILS(FINISH(emnet_remove_member(ada, 7, huge, 0, &call)), EMNET_TOO_LARGE, "removal is over its limit of 128");
+    FAILS(FINISH(emnet_remove_member(ada, 7, "", 86400001, &call)), EMNET_TOO_LARGE, "ban is over its limit of 24");
+    FAILS(emnet_options_set_text(options, EMNET_OPTION_NAME, huge), EMNET_TOO_LARGE, "limit of 32");
+    FAILS(emnet_options_set_text(options, EMNET_OPTION_SECRET_FILE, huge), EMNET_TOO_LARGE, "65536");
+    FAILS(emnet_join(huge, NULL, &node), EMNET_INVALID, "65536");
+    CHECK(clock() - start < CLOCKS_PER_SEC && peak_kib() - peak < 64 * 1024);
+    OK(FINISH(emnet_set_data(ada, huge + SIZE - 256, &call)));
+    free(huge);
+}
+
 enum { THREADS = 4, MESSAGES_EACH = 500 };
 static int received;
 
@@ -383,6 +417,7 @@ int main(int argc, char **argv) {
     CASE(a_frozen_host_is_away_and_back);
     CASE(nothing_waits_for_a_service_that_is_down);
     CASE(bad_input_gets_a_code_and_a_message);
+    CASE(a_huge_argument_is_refused_at_once_and_by_its_own_limit);
     CASE(threads_share_a_node);
     CASE(the_thread_of_a_node_takes_no_signal);
     CHECK(run);

@@ -214,6 +214,34 @@ async fn a_closed_room_refuses_newcomers_until_it_is_opened() {
 }
 
 #[tokio::test]
+async fn a_watcher_reads_its_own_data_and_removals_at_once() {
+    let stage = Stage::new();
+    let [mut host, other] = stage.chain_with(watching).await;
+    let id = other.id().unwrap();
+    find(&mut host, |it| matches!(it, NodeEvent::Joined(it) if it.id == id).then_some(())).await;
+    // Changes are pushed only ten times a second, so most of these reads precede the push.
+    for data in ["a", "b", "a", "c"] {
+        host.set_data(data).await.unwrap();
+        assert_eq!(host.members().await.unwrap()[0].data, data);
+    }
+    host.remove_member(id, "", Duration::ZERO).await.unwrap();
+    assert_eq!(host.members().await.unwrap().len(), 1);
+    find(&mut host, |event| (event == NodeEvent::Left(id)).then_some(())).await;
+    assert_eq!(host.why_left(id), Some(DepartureReason::Removed));
+}
+
+#[tokio::test]
+async fn every_member_reads_whether_its_room_is_closed() {
+    let stage = Stage::new();
+    let (host, other) = (stage.join_with(watching).await, stage.join().await);
+    assert_eq!(other.is_closed().await, Ok(false));
+    for is_closed in [true, false, true] {
+        host.set_closed(is_closed).await.unwrap();
+        assert_eq!([host.is_closed().await, other.is_closed().await], [Ok(is_closed); 2]);
+    }
+}
+
+#[tokio::test]
 async fn member_data_works_while_room_state_is_disabled() {
     let stage = Stage::with(&["--room-state", "off"]);
     let host = stage.join_with(watching).await;

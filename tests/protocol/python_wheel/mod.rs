@@ -39,6 +39,12 @@ fn forks_interrupts_timeouts_and_bad_options_are_handled() {
 
 #[test]
 #[ignore = "needs python3, maturin"]
+fn bad_arguments_are_refused_at_once_and_errors_name_their_cause() {
+    run("test_arguments");
+}
+
+#[test]
+#[ignore = "needs python3, maturin"]
 fn a_panic_inside_a_node_raises_a_python_exception() {
     run("debug_crash");
 }

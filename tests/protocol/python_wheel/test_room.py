@@ -34,6 +34,7 @@ class Room(WheelCase):
         self.assertEqual(await self.reason(other.set_closed()), "not_host")
         self.assertEqual(await self.reason(other.set_data("x" * 257)), "too_large")
         await bounded(other.set_data("ready"))
+        self.assertEqual((await bounded(other.members()))[1].data, "ready")
         self.assertEqual((await expect(host, Updated)).member.data, "ready")
 
         with self.assertRaisesRegex(ValueError, "seconds"):
@@ -42,6 +43,7 @@ class Room(WheelCase):
         self.assertTrue((await expect(other, Refused)).text.endswith("600 s: idle"))
         self.assertEqual((await expect(host, Left)).why, "removed")
         await bounded(host.set_closed())
+        self.assertIs(await bounded(host.is_closed()), True)
         self.assertEqual((await expect(await self.node(self.url), Refused)).code, "ROOM_CLOSED")
 
     async def test_a_blocking_node_has_the_same_calls(self):
@@ -52,6 +54,7 @@ class Room(WheelCase):
                 version = node.set_state(b"one", epoch=node.host().epoch, version=0, timeout=30)
                 node.set_data("ready")
                 node.set_closed(False)
+                self.assertIs(node.is_closed(), False)
                 node.set_access_token("")
                 with self.assertRaises(RoomError):
                     node.remove_member("n999")

@@ -1,6 +1,7 @@
 """A node that starts without `with`, or with a list of URLs."""
 
 import asyncio
+import time
 
 import emnetchain
 from harness import bounded, expect
@@ -28,6 +29,21 @@ class Starting(WheelCase):
         for data in (b"async", b"blocking"):
             self.assertEqual((await expect(watcher, emnetchain.Received)).data, data)
         self.assertEqual(len(await bounded((await self.node(self.url)).members())), 2)
+
+    async def test_a_cancelled_start_takes_no_seat(self):
+        [watcher] = await self.nodes(1, seats=2)
+        while True:
+            node = emnetchain.Node(self.url, seats=2, grace=30, secret_file=self.directory / "id")
+            starting = asyncio.ensure_future(node.start())
+            await asyncio.sleep(0)
+            # A busy event loop gives the node's thread time to join.
+            time.sleep(1)  # noqa: ASYNC251
+            if starting.cancel():
+                break
+            await bounded(node.leave())
+        await asyncio.wait([starting])
+        other = await self.node(self.url, seats=2)
+        self.assertEqual(await bounded(other.joined()), (await bounded(watcher.members()))[1].id)
 
     async def test_a_list_of_urls_whose_first_is_dead(self):
         urls = ["emnet://127.0.0.1:9", await self.service()]

@@ -18,6 +18,13 @@ async function failure(action) {
   throw new Error(`${action} has succeeded`);
 }
 
+/** Checks the code or name of the error, and its message. */
+async function fails(action, code, pattern) {
+  const error = await action().then(() => new Error("it has succeeded"), (error) => error);
+  const found = error instanceof EMNetChainError ? error.code : error.name;
+  same([String(action), found, pattern.test(error.message) || error.message], [String(action), code, true]);
+}
+
 async function next(node, type, matches = () => true) {
   for await (const event of node) if (event.type === type && matches(event)) return event;
   throw new Error(`the node has ended before ${type}`);
@@ -132,6 +139,60 @@ export async function theHostKeepsTheRoom(url) {
   await ada.leave();
   await next(late, "host", (host) => host.id === late.id);
   await late.leave();
+}
+
+export async function aMemberReadsItsOwnChanges(url) {
+  const [ada, bob] = await pair(url);
+  for (const data of ["a", "b", "a", "c"]) {
+    await ada.setData(data);
+    same(ada.members.get(ada.id).data, data);
+  }
+  for (const isClosed of [true, false]) {
+    await ada.setClosed(isClosed);
+    same([await ada.isClosed(), await bob.isClosed()], [isClosed, isClosed]);
+  }
+  await ada.removeMember(bob.id);
+  same([...ada.members.keys()], [ada.id]);
+  await fails(() => next(bob, "none"), "removed", /host/);
+  await fails(() => bob.broadcast("late"), "ended", /refused this node.*removed/i);
+  await ada.leave();
+}
+
+export async function commasSeparateUrls(url) {
+  const urls = [`ws://127.0.0.1:8099${new URL(url).pathname}`, url];
+  const node = await join(urls.join(", "));
+  await node.detach();
+  const again = await join(urls);
+  same(again.id, node.id);
+  await again.leave();
+  await fails(() => join(`${url},${url}2`), "invalid", /same room/);
+  await fails(() => join(Array(33).fill(url).join()), "invalid", /1 to 32 URLs/);
+}
+
+export async function eachErrorNamesItsCause(url) {
+  const [ada, bob] = await pair(url);
+  const { epoch } = ada.host;
+  for (const [action, code, pattern] of [
+    [() => ada.setData({ ready: true }), "TypeError", /data must be a string.*JSON.stringify/],
+    [() => ada.setAccessToken(null), "TypeError", /token must be a string/],
+    [() => ada.setClosed(), "TypeError", /must be a boolean/],
+    [() => ada.setState(epoch, -1, ""), "TypeError", /state.version/],
+    [() => ada.removeMember(bob), "TypeError", /id must be a string/],
+    [() => ada.removeMember(bob.id, { reason: 7 }), "TypeError", /reason must be a string/],
+    [() => ada.removeMember(bob.id, { banMs: -1 }), "invalid", /banMs/],
+    [() => ada.removeMember(bob.id, { banMs: Infinity }), "too_large", /^the ban .* 24 hours/],
+    [() => ada.removeMember(bob.id, { reason: "x".repeat(129) }), "too_large", /^the reason .* 128 bytes$/],
+    [() => ada.setData("ü".repeat(129)), "too_large", /data .* 256 bytes$/],
+    [() => ada.setState(epoch, 0, "ü".repeat(8193)), "too_large", /state .* 16384 bytes$/],
+  ]) {
+    await fails(action, code, pattern);
+  }
+  // JSON of exactly the limit fits, whatever JSON leaves out of the value.
+  await ada.setState(epoch, 0, { json: { ["x".repeat(20_000)]: undefined, ab: Array(8188).fill(0) } });
+  same(ada.state.bytes.length, 16384);
+  await Promise.all([ada.leave(), bob.detach()]);
+  await fails(() => ada.setData("late"), "ended", /has left its room/);
+  await fails(() => bob.broadcast("late"), "ended", /has detached/);
 }
 
 export async function quickMatchFillsOneRoomAfterAnother(url) {

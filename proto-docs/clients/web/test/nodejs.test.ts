@@ -313,6 +313,72 @@ describe("await using", () => {
   });
 });
 
+describe("a join that is aborted after the service has admitted it", () => {
+  async function abortJoin(url: string, routes: Routes): Promise<void> {
+    const abort = new AbortController();
+    routes.withholds = (chunk) => {
+      if (chunk.includes('"MEMBER"')) abort.abort();
+      return abort.signal.aborted;
+    };
+    await assert.rejects(join(url, { graceMs: 30_000, signal: abort.signal }), { name: "AbortError" });
+    routes.withholds = () => false;
+  }
+
+  test("leaves", PATIENTLY, async (t) => {
+    using routes = await Routes.to(service);
+    const url = newRoom("ws", routes.address);
+    const peer = await joinDirectly(t, url);
+    await abortJoin(url, routes);
+    assert.equal((await next(peer, "left")).why, "left");
+  });
+
+  test("keeps the id of a node that has detached", PATIENTLY, async () => {
+    using routes = await Routes.to(service);
+    const url = newRoom("ws", routes.address);
+    const first = await join(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    await first.detach();
+    await abortJoin(url, routes);
+    await using again = await join(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    assert.equal(again.id, first.id);
+  });
+});
+
+test("a huge argument is refused within a second, and without a copy", PATIENTLY, async () => {
+  // Neither zeros nor a repeated string take memory until they are copied.
+  const code = `
+    await using node = await join(url, patiently);
+    const [bytes, text] = [new Uint8Array(2 ** 30), "x".repeat(2 ** 28)];
+    const payloads = [bytes, bytes.buffer, text, { json: [{ text }] }, { json: bytes }];
+    const calls = {
+      too_large: [
+        ...payloads.flatMap((data) => [() => node.broadcast(data), () => node.setState(0, 0, data)]),
+        () => node.setData(text),
+        () => node.removeMember("n7", { reason: text }),
+      ],
+      invalid: [
+        () => node.sendTo(text, ""),
+        () => join(text),
+        ...["room", "identityFile", "name", "data", "token"].map((name) => () => join(url, { [name]: text })),
+      ],
+    };
+    for (const [code, list] of Object.entries(calls)) {
+      for (const call of list) {
+        const [start, { maxRSS }] = [process.threadCpuUsage(), process.resourceUsage()];
+        await assert.rejects(call, { code });
+        const { user, system } = process.threadCpuUsage(start);
+        assert.ok(user + system < 1e6 && process.resourceUsage().maxRSS - maxRSS < 128 * 1024, String(call));
+      }
+    }`;
+  await run(newRoom(), {}, code);
+});
+
+test("the older of two processes with one identityFile learns the cause of its end", PATIENTLY, async () => {
+  const [url, identityFile] = [newRoom(), `${directory.path}/shared.id`];
+  const older = await join(url, { identityFile, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  await run(url, {}, `await (await join(url, { ...patiently, identityFile: "${identityFile}" })).leave()`);
+  await assert.rejects(next(older, "message"), { code: "taken_over", message: /same secret file or identity file/ });
+});
+
 describe("process.exit", () => {
   const SEND = `
     const node = await join(url, patiently);

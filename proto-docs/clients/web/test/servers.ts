@@ -64,6 +64,8 @@ export class Routes implements Disposable {
   proxyUrl = "";
   direct = 0;
   proxied = 0;
+  /** Sees what the service sends. If it returns true, nothing more reaches that client. */
+  withholds: (chunk: Buffer) => boolean = () => false;
   readonly #sockets = new Set<Duplex>();
   readonly #front = net.createServer();
   readonly #proxy = http.createServer();
@@ -86,6 +88,9 @@ export class Routes implements Disposable {
 
   #splice(client: Duplex, port: number): void {
     const server = net.connect({ host: HOST, port, noDelay: true });
+    server.on("data", (chunk: Buffer) => {
+      if (this.withholds(chunk)) client.cork();
+    });
     for (const [from, to] of [[client, server], [server, client]] as const) {
       this.#sockets.add(from);
       from.on("error", () => to.destroy()).pipe(to);
