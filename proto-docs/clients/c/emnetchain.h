@@ -144,7 +144,8 @@ enum emnet_event_kind
     // its `code` is the result's name without the prefix, such as "UNKNOWN_HOST". EMNET_REFUSED
     // has one of these codes instead:
     //
-    // - "BAD_TOKEN": the room's token is wrong or missing, or the service has no such room.
+    // - "BAD_TOKEN": the room's shared token is wrong, missing or has changed, the room has no
+    //   token to check the given one against, or the service admits no room of that name.
     // - "BAD_ACCESS_TOKEN", "TOKEN_EXPIRED": the player needs a new access token.
     // - "ROOM_CLOSED": the room admits no newcomers.
     // - "ROOM_FULL": every seat of the room is taken.
@@ -399,6 +400,8 @@ typedef struct emnet_answer {
     // After a failed flush: true if no member that the program could count on has missed a
     // message, for example because the node was alone, or the recipient was known to have left.
     bool is_expected;
+    // Whether the room is closed to newcomers.
+    bool is_closed;
 } emnet_answer;
 
 // The state of the link to one member, which is sampled up to four times a second.
@@ -648,7 +651,8 @@ emnet_result emnet_set_state(const struct emnet_node *node,
                              size_t size,
                              struct emnet_call **call);
 
-// Starts to replace this member's `data` by text of up to 256 bytes.
+// Starts to replace this member's `data` by text of up to 256 bytes. Once the call has finished,
+// emnet_members() has the new data.
 //
 // Ownership: copies `data`; free `*call` with emnet_call_free(), or pass NULL for `call` to ignore
 // the outcome. Threads: any.
@@ -676,6 +680,12 @@ emnet_result emnet_remove_member(const struct emnet_node *node,
 emnet_result emnet_set_closed(const struct emnet_node *node,
                               bool is_closed,
                               struct emnet_call **call);
+
+// Starts a call whose answer has `is_closed`: whether the room is closed to newcomers. Each call
+// asks the service.
+//
+// Ownership: free `*call` with emnet_call_free(). Threads: any.
+emnet_result emnet_is_closed(const struct emnet_node *node, struct emnet_call **call);
 
 // Starts to replace the access token, for the next time that the node connects.
 //
