@@ -101,6 +101,13 @@ impl ShutdownState {
             Self::AwaitingWelcome { mode, by } if has_session && (!is_joining || now >= by) => {
                 (Self::AwaitingBye { mode, by: now + BYE_TIMEOUT }, ShutdownStep::SayGoodbye(mode))
             }
+            // The service may have admitted the node, and would keep its seat for the whole grace.
+            // It handles LEAVE after the CONNECT.
+            Self::AwaitingWelcome { mode: mode @ CloseMode::Leave, by }
+                if is_joining && now >= by =>
+            {
+                (Self::Notifying { sent: 0, next_at: now }, ShutdownStep::SayGoodbye(mode))
+            }
             Self::AwaitingWelcome { mode, by } if !is_joining || now >= by => ending(mode),
             Self::AwaitingBye { mode, by } if now >= by || !has_session => ending(mode),
             Self::Notifying { sent: LEAVE_COPIES, next_at } if now >= next_at => {
@@ -126,6 +133,26 @@ impl ShutdownState {
             Self::AwaitingWelcome { by: at, .. }
             | Self::AwaitingBye { by: at, .. }
             | Self::Notifying { next_at: at, .. } => Some(at),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock;
+
+    #[test]
+    fn a_node_whose_welcome_is_late_still_leaves() {
+        for (mode, step) in [
+            (CloseMode::Leave, ShutdownStep::SayGoodbye(CloseMode::Leave)),
+            (CloseMode::Detach, ShutdownStep::Stop),
+        ] {
+            let (mut state, now) = (ShutdownState::Running, clock::now());
+            state.close(mode, Duration::ZERO, now);
+            assert_eq!(state.poll_step(true, false, true, now), None);
+            assert_eq!(state.poll_step(true, false, true, now + BYE_TIMEOUT), Some(step));
+            assert!(!state.is_open());
         }
     }
 }

@@ -314,23 +314,26 @@ describe("await using", () => {
 });
 
 describe("a join that is aborted after the service has admitted it", () => {
-  async function abortJoin(url: string, routes: Routes): Promise<void> {
+  /** Aborts once the service has sent a message of this name, which the node never gets. */
+  async function abortJoin(url: string, routes: Routes, name = "MEMBER"): Promise<void> {
     const abort = new AbortController();
     routes.withholds = (chunk) => {
-      if (chunk.includes('"MEMBER"')) abort.abort();
+      if (chunk.includes(`"${name}"`)) abort.abort();
       return abort.signal.aborted;
     };
     await assert.rejects(join(url, { graceMs: 30_000, signal: abort.signal }), { name: "AbortError" });
     routes.withholds = () => false;
   }
 
-  test("leaves", PATIENTLY, async (t) => {
-    using routes = await Routes.to(service);
-    const url = newRoom("ws", routes.address);
-    const peer = await joinDirectly(t, url);
-    await abortJoin(url, routes);
-    assert.equal((await next(peer, "left")).why, "left");
-  });
+  for (const name of ["WELCOME", "MEMBER"]) {
+    test(`leaves while it waits for ${name}`, PATIENTLY, async (t) => {
+      using routes = await Routes.to(service);
+      const url = newRoom("ws", routes.address);
+      const peer = await joinDirectly(t, url);
+      await abortJoin(url, routes, name);
+      assert.equal((await next(peer, "left")).why, "left");
+    });
+  }
 
   test("keeps the id of a node that has detached", PATIENTLY, async () => {
     using routes = await Routes.to(service);

@@ -140,7 +140,7 @@ impl ServiceClient {
     }
 
     /// Handles an ERROR. `retry_after` is set if the service considers it temporary.
-    pub(super) fn handle_error(&mut self, mut trouble: Trouble, mut retry_after: Option<Duration>) {
+    pub(super) fn handle_error(&mut self, trouble: Trouble, mut retry_after: Option<Duration>) {
         let session = &mut self.session;
         let code = Code::parse(&trouble.code);
         match code {
@@ -172,7 +172,7 @@ impl ServiceClient {
             Some(Code::TakenOver) if session.was_established => {
                 let text = "a newer process has joined with the same secret file or identity file; \
                             give each process a file of its own";
-                text.clone_into(&mut trouble.text);
+                return self.emit(ServiceEvent::Refused(Trouble { text: text.into(), ..trouble }));
             }
             // The application may still supply a new token.
             None if session.was_established && trouble.is_about_access_token() => {
