@@ -62,7 +62,9 @@ export interface JoinOptions extends CallOptions {
   identityFile?: string;
 }
 
-const OPTION_TYPES: Record<string, "string" | "number" | "boolean" | undefined> = {
+type OptionType = "string" | "number" | "boolean";
+
+const OPTION_TYPES: Record<string, OptionType | undefined> = {
   room: "string",
   seats: "number",
   quickMatch: "boolean",
@@ -76,7 +78,7 @@ const OPTION_TYPES: Record<string, "string" | "number" | "boolean" | undefined> 
   graceMs: "number",
   watchAway: "boolean",
   identityFile: "string",
-} satisfies Record<keyof Omit<JoinOptions, "signal">, string>;
+} satisfies Record<keyof Omit<JoinOptions, "signal">, OptionType>;
 
 /** A misspelt `accessToken` must not pass in silence. Returns options that are cheap to copy. */
 function checkOptions(options: JoinOptions): JoinOptions {
