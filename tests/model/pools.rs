@@ -1,6 +1,9 @@
-//! A model of seats and quick match: a second implementation of rules 43 and 44. It takes from the
-//! registry only which clients are members, because the main model checks that. It predicts the
+//! A model of seats and quick match: a second implementation of rules 43, 44 and 47. It takes from
+//! the registry only which clients are members, because the main model checks that. It predicts the
 //! room or the refusal of every CONNECT, and the clients of every room.
+//!
+//! The sequences also take backups and restore them. Whatever the rules say, a player that was live
+//! at a restore must get its seat back.
 
 #![allow(
     clippy::unwrap_used,
@@ -15,19 +18,21 @@ use emnetchain_common::base::ids::{
     ChainName, HeadAddr, Incarnation, InstanceId, SessionId, Socket, Source, TailAddr, Timestamp,
 };
 use emnetchain_service::registry::{
-    Applied, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command, Effect,
-    Expulsion, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry, RoomNotice, Rules,
-    SecretHash, Serial, SignIn, TokenAccess,
+    Applied, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command, Dataset,
+    Effect, Expulsion, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry,
+    RoomNotice, Rules, SecretHash, Serial, SignIn, TokenAccess,
 };
 
 use crate::{TestRng, mirror::Mirror, rooms::welcome_in};
 
 const RETENTION_MS: u64 = 20_000;
 const BAN_MS: u64 = 30_000;
+const RECOVERY_MS: u64 = 30_000;
 
 /// Each player has one secret, and is one user.
 const PLAYERS: usize = 12;
 
+#[derive(Clone)]
 struct Client {
     id: u64,
     room: String,
@@ -37,6 +42,7 @@ struct Client {
 }
 
 /// Something by which a room keeps a player out.
+#[derive(Clone)]
 struct Exclusion {
     room: String,
     player: usize,
@@ -44,6 +50,26 @@ struct Exclusion {
     run: Option<u64>,
     until: u64,
     is_displacement: bool,
+}
+
+/// A backup, and the model's state at that time.
+#[derive(Clone)]
+struct Backup {
+    dataset: Dataset,
+    closed: BTreeSet<String>,
+    exclusions: Vec<Exclusion>,
+    clients: BTreeMap<usize, Client>,
+}
+
+/// The recovery from a restore.
+struct Recovery {
+    until: u64,
+    /// The clients of the backup have lower ids.
+    first_id: u64,
+    /// The rooms that the pool had had before the restore.
+    rooms: Vec<String>,
+    /// The live players that have yet to return, with their rooms.
+    awaited: BTreeMap<usize, String>,
 }
 
 #[derive(Default)]
@@ -61,6 +87,8 @@ struct World {
     exclusions: Vec<Exclusion>,
     clients: BTreeMap<usize, Client>,
     runs: [u64; PLAYERS],
+    backup: Option<Backup>,
+    recovery: Option<Recovery>,
     /// How often each outcome of a CONNECT has occurred.
     outcomes: BTreeMap<&'static str, u64>,
 }
@@ -79,8 +107,13 @@ impl World {
         self.registry.chain_members(&room, Serial(0)).map(|(_, it)| it.client.0).collect()
     }
 
+    fn is_restored(&self, room: &str) -> bool {
+        self.recovery.as_ref().is_some_and(|it| it.rooms.iter().any(|it| it == room))
+    }
+
     fn is_offered(&self, room: &str) -> bool {
         (1..self.seats).contains(&self.members(room).len())
+            && !self.is_restored(room)
             && !self.closed.contains(room)
             && self.exclusions.iter().all(|it| it.room != room || it.is_displacement)
     }
@@ -90,7 +123,11 @@ impl World {
         let own = self.clients.get(&player).map(|it| it.room.clone());
         if named == self.pool {
             let offered = self.rooms.iter().find(|room| self.is_offered(room));
-            return match (own.filter(|room| !self.members(room).is_empty()), offered) {
+            let has_seat = |room: &String| match self.is_restored(room) {
+                true => self.members(room).contains(&self.clients[&player].id),
+                false => !self.members(room).is_empty(),
+            };
+            return match (own.filter(has_seat), offered) {
                 (Some(room), _) => ("returned", Some(room)),
                 (None, Some(room)) => ("joined", Some(room.clone())),
                 (None, None) => ("created", None),
@@ -106,6 +143,8 @@ impl World {
             _ if own.as_deref() == Some(named) => "resumed",
             Some(exclusion) if exclusion.is_displacement => "displaced",
             Some(_) => "removed",
+            None if self.is_restored(named) && members < self.seats => "readmitted",
+            None if self.is_restored(named) => "full",
             None if members == 0 || self.closed.contains(named) => "closed",
             None if members == self.seats => "full",
             None => "invited",
@@ -142,10 +181,12 @@ impl World {
         let request = self.request(player, named, random.pick(&[0, 0, 5_000]));
         let session = request.request.session;
         let outcome = self.apply(Command::SignInChecked(Box::new(request)));
+        self.check_return(player, named, &outcome);
         let Some((id, given)) = welcome_in(&outcome) else {
             return assert_eq!(refusal_in(&outcome), expected);
         };
-        assert!(["created", "invited", "joined", "resumed", "returned"].contains(&expected));
+        let is_known = ["resumed", "returned"].contains(&expected);
+        assert!(is_known || ["created", "invited", "joined", "readmitted"].contains(&expected));
         match room {
             Some(room) => assert_eq!(given, room),
             None => {
@@ -154,16 +195,78 @@ impl World {
                 self.rooms.push(given.clone());
             }
         }
+        if self.clients.values().all(|it| it.room != given) {
+            self.closed.remove(&given);
+        }
         let before = self.clients.remove(&player);
-        assert_eq!(before.as_ref().is_some_and(|it| it.id == id), expected.starts_with("re"));
+        assert_eq!(before.as_ref().is_some_and(|it| it.id == id), is_known);
         let others = Vec::from_iter(self.clients.iter().filter(|(_, it)| it.room == given));
         if others.len() == self.seats {
             let former = others.into_iter().filter(|(_, it)| !members.contains(&it.id));
             let oldest = *former.min_by_key(|(_, it)| it.id).unwrap().0;
-            self.remove(oldest, RETENTION_MS, true);
+            let id = self.clients[&oldest].id;
+            match self.recovery.as_ref().is_some_and(|it| id < it.first_id) {
+                true => _ = self.clients.remove(&oldest),
+                false => self.remove(oldest, RETENTION_MS, true),
+            }
         }
         let (session, run) = (Some(session), self.runs[player]);
         self.clients.insert(player, Client { id, room: given, session, run });
+    }
+
+    /// Checks that a live player gets its seat back after a restore. Only a removal or a ban, or a
+    /// stranger that has named its room, may prevent that.
+    fn check_return(&mut self, player: usize, named: &str, outcome: &Applied) {
+        let Some(Recovery { awaited, .. }) = &mut self.recovery else { return };
+        if awaited.remove(&player).is_none_or(|room| room != named) {
+            return awaited.retain(|_, room| room != named);
+        }
+        let mut ordered = self.exclusions.iter().filter(|it| !it.is_displacement);
+        let is_excluded = ordered.any(|it| it.player == player && it.room == named);
+        let is_back = welcome_in(outcome).is_some();
+        assert!(is_back || is_excluded, "a live player has ended: {}", refusal_in(outcome));
+    }
+
+    fn back_up(&mut self) {
+        self.backup = Some(Backup {
+            dataset: self.registry.dataset().clone(),
+            closed: self.closed.clone(),
+            exclusions: self.exclusions.clone(),
+            clients: self.clients.clone(),
+        });
+    }
+
+    /// Restores the latest backup, which may have been restored before.
+    fn restore(&mut self) {
+        let Some(Backup { dataset, closed, exclusions, clients }) = self.backup.clone() else {
+            return;
+        };
+        let mut awaited = self.recovery.take().map_or_default(|it| it.awaited);
+        let live = self.clients.iter().filter(|(_, it)| it.session.is_some());
+        awaited.extend(live.map(|(player, it)| (*player, it.room.clone())));
+        awaited.retain(|player, room| {
+            exclusions.iter().all(|it| it.player != *player || it.room != *room)
+        });
+        (self.closed, self.exclusions, self.clients) = (closed, exclusions, clients);
+        self.registry = Registry::from_dataset(dataset).unwrap();
+        (self.now, self.mirror) = (self.registry.now().0, Mirror::of(&self.registry));
+        self.counter += 1;
+        let unix_ms = 1_800_000_000_000 + 1000 * self.counter;
+        let (first_id, rooms) = (1000 * unix_ms, self.rooms.clone());
+        self.recovery = Some(Recovery { until: 0, first_id, rooms, awaited });
+        self.restart_instance();
+        self.registry.leave_history_at(unix_ms);
+        self.registry = Registry::from_dataset(self.registry.dataset().clone()).unwrap();
+        self.mirror = Mirror::of(&self.registry);
+        self.restart_instance();
+    }
+
+    fn restart_instance(&mut self) {
+        self.incarnation += 1;
+        let incarnation = Incarnation(self.incarnation);
+        self.apply(Command::Start { instance: InstanceId(1), incarnation });
+        self.clients.values_mut().for_each(|it| it.session = None);
+        self.recovery.iter_mut().for_each(|it| it.until = self.now + RECOVERY_MS);
     }
 
     fn remove(&mut self, player: usize, remembered_ms: u64, is_displacement: bool) {
@@ -205,7 +308,11 @@ impl World {
         let player = random.under(PLAYERS as u64) as usize;
         let session = self.clients.get(&player).and_then(|it| it.session);
         let recent = self.rooms.iter().rev().take(6).nth(random.under(6) as usize).cloned();
-        match (random.under(20), session, recent) {
+        let awaited = self.recovery.as_ref().and_then(|it| it.awaited.get(&player)).cloned();
+        if let Some(room) = awaited.filter(|_| random.percent(80)) {
+            return self.sign_in(player, &room, random);
+        }
+        match (random.under(21), session, recent) {
             (0..3, Some(session), _) => {
                 self.apply(Command::Disconnect { session });
                 self.clients.get_mut(&player).unwrap().session = None;
@@ -217,14 +324,12 @@ impl World {
             (4..7, ..) => {
                 self.now += random.pick(&[1_000, 4_000, 4_000, 13_000]);
                 self.exclusions.retain(|it| self.now < it.until);
+                self.recovery.take_if(|it| it.until <= self.now);
                 self.apply(Command::Tick);
             }
-            (7, ..) if random.percent(20) => {
-                self.incarnation += 1;
-                let incarnation = Incarnation(self.incarnation);
-                self.apply(Command::Start { instance: InstanceId(1), incarnation });
-                self.clients.values_mut().for_each(|it| it.session = None);
-            }
+            (7, ..) if random.percent(20) => self.restart_instance(),
+            (20, ..) if random.percent(30) => self.back_up(),
+            (20, ..) if random.percent(25) => self.restore(),
             (8, _, Some(room)) => self.moderate(room, random),
             (9, _, Some(room)) if random.percent(20) => {
                 let (target, reason) = (BanTarget::User(player.to_string().into()), String::new());
@@ -277,7 +382,7 @@ pub(crate) fn assert_agrees(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut world = World { seats, pool: format!("duel~{seats}~"), ..World::default() };
     world.apply(Command::UpgradeRules { rules: Rules::NEWEST });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
-    for _ in 0..300 {
+    for _ in 0..400 {
         world.step(&mut random);
         world.compare();
         if random.percent(5) {
@@ -290,6 +395,6 @@ pub(crate) fn assert_agrees(seed: u64) -> BTreeMap<&'static str, u64> {
 #[test]
 fn the_sequences_reach_every_outcome() {
     let reached = BTreeSet::from_iter((0..10).flat_map(|seed| assert_agrees(seed).into_keys()));
-    let all = "closed created displaced full invited joined removed resumed returned";
+    let all = "closed created displaced full invited joined readmitted removed resumed returned";
     assert_eq!(reached, all.split(' ').collect());
 }

@@ -402,6 +402,13 @@ fn quick_match_neither_overfills_nor_wastes_a_room_with_many_seeds() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn live_players_keep_their_games_through_a_restore() {
+    let seed = TestRng::given_seed().unwrap_or_default();
+    assert_scenario_passes(Scenario::RestoredMatches, seed..seed + given_count().unwrap_or(1));
+}
+
+#[test]
 #[ignore = "long"]
 fn a_watcher_is_told_of_a_restore_and_rebuilds_the_new_registry() {
     assert_scenario_passes(Scenario::Restore, 0..1);

@@ -1,9 +1,10 @@
-//! The quick match scenario (Q1 to Q3): players ask a pool for rooms while instances die or pause.
-//! The players lose answers, freeze, restart and leave, and hosts close rooms and ban players.
+//! The quick match scenarios. In the first (Q1 to Q3), players ask a pool for rooms while instances
+//! die or pause. The players lose answers, freeze, restart and leave, and hosts close rooms and ban
+//! players. In the second (Q4), a backup is restored under running games.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use emnetchain_common::base::ids::ChainName;
+use emnetchain_common::base::ids::{ChainName, InstanceId};
 use emnetchain_service::{
     registry::{Applied, Command, Effect, Message, Notification, Registry, Serial},
     server::Protocol,
@@ -12,7 +13,12 @@ use emnetchain_test_support::identity::identified;
 use serde_json::{Value, json};
 
 use crate::{
-    client_stream::ClientEnd, faults::Fault, now_ms, outages::Inbox, sim_client::SimClient,
+    client_stream::ClientEnd,
+    faults::Fault,
+    now_ms,
+    outages::Inbox,
+    restore::{RESTORED, SNAPSHOT_MS, restore},
+    sim_client::SimClient,
     world::World,
 };
 
@@ -170,7 +176,8 @@ impl Player {
         }
     }
 
-    fn step(&mut self, world: &mut World, heard: &mut BTreeSet<String>) {
+    /// A player that `is_steady` only keeps its session alive.
+    fn step(&mut self, world: &mut World, heard: &mut BTreeSet<String>, is_steady: bool) {
         if now_ms() < self.frozen_until {
             return;
         }
@@ -189,7 +196,7 @@ impl Player {
             self.connect(world);
         } else if self.is_welcomed && self.due <= now_ms() {
             self.due = now_ms() + world.rng.between(1_000, 6_000);
-            self.act(world);
+            if is_steady { self.send(&json!({"msg": "PING"})) } else { self.act(world) }
         }
     }
 }
@@ -215,13 +222,66 @@ pub(crate) async fn play(world: &mut World) {
         let (heal_at, end) = (now_ms() + world.rng.between(1_000, 6_000), now_ms() + 40_000);
         while now_ms() < end && world.oracle.failure().is_none() {
             world.run_for(Duration::from_millis(50)).await;
-            players.iter_mut().for_each(|player| player.step(world, &mut heard));
+            players.iter_mut().for_each(|player| player.step(world, &mut heard, false));
             fault.take_if(|_| heal_at <= now_ms()).into_iter().for_each(|it| world.heal(it));
         }
     }
     let expected = ["WELCOME", "PROBE", "BYE", "DONE", "REMOVED", "displaced"];
     if world.oracle.failure().is_none() && !expected.iter().all(|it| heard.contains(*it)) {
         world.oracle.fail(format!("too little has happened: {heard:?}"));
+    }
+}
+
+/// Lets steady players run, and returns the names and error codes of what they have heard.
+async fn run_steadily(players: &mut [Player], world: &mut World, ms: u64) -> BTreeSet<String> {
+    let (end, mut heard) = (now_ms() + ms, BTreeSet::new());
+    while now_ms() < end && world.oracle.failure().is_none() {
+        world.run_for(Duration::from_millis(50)).await;
+        players.iter_mut().for_each(|player| player.step(world, &mut heard, true));
+    }
+    heard
+}
+
+/// The backup has three full games and a waiting player. Then a player of each game is replaced,
+/// the waiting player's game begins, and so do two younger games.
+pub(crate) async fn play_through_a_restore(world: &mut World) {
+    if !world.all_serve().await {
+        return;
+    }
+    let mut newcomers = (1..).map(Player::new);
+    let mut players = Vec::from_iter(newcomers.by_ref().take(3 * SEATS + 1));
+    run_steadily(&mut players, world, 2 * SNAPSHOT_MS).await;
+    let backup = world.instances[&InstanceId(1)].disk().newest_snapshot();
+
+    players.sort_by_key(|it| it.room.as_ref().map(|room| (room.len(), room.clone())));
+    for game in (0..3).rev() {
+        let seat = world.rng.under(SEATS as u64) as usize;
+        players.remove(game * SEATS + seat).send(&json!({"msg": "LEAVE"}));
+    }
+    run_steadily(&mut players, world, 1_000).await;
+    players.extend(newcomers.by_ref().take(6 * SEATS - players.len()));
+    run_steadily(&mut players, world, 10_000).await;
+    let games = Vec::from_iter(players.iter().map(|it| it.room.clone()));
+
+    restore(&backup, world);
+    // The players are backing off, so the newcomers arrive among them.
+    players.iter_mut().for_each(|it| it.frozen_until = now_ms() + world.rng.between(0, 8_000));
+    let mut heard = BTreeSet::new();
+    for _ in 0..2 * SEATS {
+        players.extend(newcomers.next());
+        heard.extend(run_steadily(&mut players, world, 1_500).await);
+    }
+    heard.extend(run_steadily(&mut players, world, 30_000).await);
+
+    let (live, new) = players.split_at(games.len());
+    let has_ended = |(player, game): &(&Player, _)| player.run > 0 || player.room != *game;
+    let ended = live.iter().zip(games.clone()).filter(has_ended).count();
+    let intruders = new.iter().filter(|it| games.contains(&it.room)).count();
+    if ended + intruders > 0 {
+        let what = format!("{ended} have ended, {intruders} have intruded: {heard:?}");
+        world.oracle.fail(format!("Q4: live players keep their games: {what}"));
+    } else if !world.instances[&RESTORED].is_serving() || players.iter().any(|it| !it.is_welcomed) {
+        world.oracle.fail(format!("Q4: every player is served after a restore: {heard:?}"));
     }
 }
 

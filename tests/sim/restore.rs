@@ -18,10 +18,10 @@ use crate::{
 };
 
 /// The time in which the probers write enough log entries to trigger a snapshot.
-const SNAPSHOT_MS: u64 = 10_000;
+pub(crate) const SNAPSHOT_MS: u64 = 10_000;
 
 /// The instance that is restored from the backup.
-const RESTORED: InstanceId = InstanceId(4);
+pub(crate) const RESTORED: InstanceId = InstanceId(4);
 
 fn member(id: InstanceId) -> Member {
     Member::at(format!("instance-{}:1", id.0))
@@ -46,9 +46,10 @@ fn copy_onto(disk: &dyn storage::Disk, from: &Path, to: &Path) {
     disk.sync_dir(to).unwrap();
 }
 
-/// Restores a backup and starts the new instance. The production code restores only to real files,
-/// so the result is copied from a temporary directory onto the simulated disk.
-fn restore(backup: &[u8], world: &mut World) {
+/// Kills all instances, restores a backup and starts the new instance. The production code restores
+/// only to real files, so the result is copied from a temporary directory onto the simulated disk.
+pub(crate) fn restore(backup: &[u8], world: &mut World) {
+    world.ids().into_iter().for_each(|id| _ = world.crash(id));
     let dir = TempDir::new().unwrap();
     let [file, data] = ["backup", "data"].map(|name| dir.path().join(name));
     fs::write(&file, backup).unwrap();
@@ -73,7 +74,6 @@ pub(crate) async fn play(world: &mut World) {
     // client 2 nor client 3, which is in the backup, returns after the restore.
     join(2, &mut room, world).await;
     room.nodes.truncate(1);
-    world.ids().into_iter().for_each(|id| _ = world.crash(id));
     restore(&backup, world);
 
     world.wait_for(Duration::from_secs(10), |world| world.instances[&RESTORED].is_serving()).await;

@@ -91,6 +91,8 @@ pub(crate) enum Scenario {
     Rooms,
     /// Players ask for quick matches, while they and the instances fail.
     Matches,
+    /// A backup is restored under running games, while newcomers arrive.
+    RestoredMatches,
     /// All instances are lost, and a backup is restored.
     Restore,
     /// One follower changes its address and another is drained. Each wakes several tasks.
@@ -182,6 +184,7 @@ async fn simulate(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
         Scenario::Outages => outages::play(&mut world).await,
         Scenario::Rooms => rooms::play(&mut world).await,
         Scenario::Matches => matches::play(&mut world).await,
+        Scenario::RestoredMatches => matches::play_through_a_restore(&mut world).await,
         Scenario::Restore => restore::play(&mut world).await,
         Scenario::WakeTogether => replay::play(&mut world).await,
         Scenario::ThinLine | Scenario::SlowSnapshot | Scenario::Twin | Scenario::Clone
@@ -191,7 +194,8 @@ async fn simulate(seed: u64, scenario: Scenario, planted: Planted) -> Outcome {
         Scenario::Twin => strangers::play(&mut world, Stranger::Twin, false, false).await,
         Scenario::Clone => strangers::play(&mut world, Stranger::Clone, true, true).await,
     }
-    let unchecked = [Scenario::LostDisks, Scenario::Restore, Scenario::WakeTogether];
+    let unchecked =
+        [Scenario::LostDisks, Scenario::Restore, Scenario::RestoredMatches, Scenario::WakeTogether];
     finish(world, !unchecked.contains(&scenario)).await
 }
 
