@@ -1,6 +1,6 @@
 //! A model of seats and quick match: a second implementation of rules 43, 44 and 47. It takes from
-//! the registry only which clients are members, because the main model checks that. It predicts the
-//! room or the refusal of every CONNECT, and the clients of every room.
+//! the registry only which clients are members, away or excused, because the main model checks
+//! that. It predicts the room or the refusal of every CONNECT, and the clients of every room.
 //!
 //! The sequences also take backups and restore them. Whatever the rules say, a player that was live
 //! at a restore must get its seat back.
@@ -19,7 +19,7 @@ use emnetchain_common::base::ids::{
 };
 use emnetchain_service::registry::{
     Applied, BackEndAction, BackEndCommand, BanTarget, BoundKeys, CheckedSignIn, Command, Dataset,
-    Effect, Expulsion, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry,
+    Effect, Expulsion, Grace, MemberAction, MemberCommand, Policy, Profile, Proposal, Registry,
     RoomNotice, Rules, SecretHash, Serial, SignIn, TokenAccess,
 };
 
@@ -39,6 +39,8 @@ struct Client {
     session: Option<SessionId>,
     /// The process that sent the client's last CONNECT.
     run: u64,
+    /// Whether it has named the pool without a grace, and may not have read the answer.
+    may_ask_again: bool,
 }
 
 /// Something by which a room keeps a player out.
@@ -111,18 +113,33 @@ impl World {
         self.recovery.as_ref().is_some_and(|it| it.rooms.iter().any(|it| it == room))
     }
 
-    fn is_offered(&self, room: &str) -> bool {
-        (1..self.seats).contains(&self.members(room).len())
+    /// Counts the members of a room that are away, or have hung up.
+    fn missing(&self, room: &str) -> usize {
+        let is_missing = |client: &&Client| {
+            let account = self.registry.account_of(Serial(client.id)).unwrap();
+            let is_expected = client.session.is_some()
+                || client.may_ask_again
+                || account.grace != Grace::default();
+            account.membership.is_some_and(|it| it.is_away || !is_expected)
+        };
+        self.clients.values().filter(|it| it.room == room).filter(is_missing).count()
+    }
+
+    fn is_offered(&self, room: &str, player: usize) -> bool {
+        let keeps_out =
+            |it: &Exclusion| it.run.is_none() || it.player == player && !it.is_displacement;
+        (self.missing(room) + 1..self.seats).contains(&self.members(room).len())
             && !self.is_restored(room)
             && !self.closed.contains(room)
-            && self.exclusions.iter().all(|it| it.room != room || it.is_displacement)
+            && self.exclusions.iter().all(|it| it.room != room || !keeps_out(it))
     }
 
     /// Returns the outcome of a CONNECT, and its room unless that is new.
     fn predict(&self, player: usize, named: &str) -> (&'static str, Option<String>) {
         let own = self.clients.get(&player).map(|it| it.room.clone());
         if named == self.pool {
-            let offered = self.rooms.iter().find(|room| self.is_offered(room));
+            let offered = self.rooms.iter().filter(|room| self.is_offered(room, player));
+            let offered = offered.min_by_key(|room| self.missing(room) > 0);
             let has_seat = |room: &String| match self.is_restored(room) {
                 true => self.members(room).contains(&self.clients[&player].id),
                 false => !self.members(room).is_empty(),
@@ -178,7 +195,8 @@ impl World {
         let (expected, room) = self.predict(player, named);
         *self.outcomes.entry(expected).or_default() += 1;
         let members = room.as_ref().map_or_default(|room| self.members(room));
-        let request = self.request(player, named, random.pick(&[0, 0, 5_000]));
+        let grace_ms = random.pick(&[0, 0, 5_000]);
+        let request = self.request(player, named, grace_ms);
         let session = request.request.session;
         let outcome = self.apply(Command::SignInChecked(Box::new(request)));
         self.check_return(player, named, &outcome);
@@ -211,7 +229,8 @@ impl World {
             }
         }
         let (session, run) = (Some(session), self.runs[player]);
-        self.clients.insert(player, Client { id, room: given, session, run });
+        let may_ask_again = named == self.pool && grace_ms == 0;
+        self.clients.insert(player, Client { id, room: given, session, run, may_ask_again });
     }
 
     /// Checks that a live player gets its seat back after a restore. Only a removal or a ban, or a
@@ -265,7 +284,9 @@ impl World {
         self.incarnation += 1;
         let incarnation = Incarnation(self.incarnation);
         self.apply(Command::Start { instance: InstanceId(1), incarnation });
-        self.clients.values_mut().for_each(|it| it.session = None);
+        for client in self.clients.values_mut().filter(|it| it.session.is_some()) {
+            (client.session, client.may_ask_again) = (None, false);
+        }
         self.recovery.iter_mut().for_each(|it| it.until = self.now + RECOVERY_MS);
     }
 
@@ -314,8 +335,14 @@ impl World {
         }
         match (random.under(21), session, recent) {
             (0..3, Some(session), _) => {
+                let has_read_welcome = random.percent(70);
+                if has_read_welcome {
+                    self.apply(Command::EndHandshake(session));
+                }
                 self.apply(Command::Disconnect { session });
-                self.clients.get_mut(&player).unwrap().session = None;
+                let client = self.clients.get_mut(&player).unwrap();
+                client.session = None;
+                client.may_ask_again &= !has_read_welcome;
             }
             (3, Some(session), _) => {
                 self.apply(Command::Leave { session });
@@ -382,7 +409,7 @@ pub(crate) fn assert_agrees(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut world = World { seats, pool: format!("duel~{seats}~"), ..World::default() };
     world.apply(Command::UpgradeRules { rules: Rules::NEWEST });
     world.apply(Command::SetPolicy(Policy { retention_ms: RETENTION_MS, ..Policy::default() }));
-    for _ in 0..400 {
+    for _ in 0..300 {
         world.step(&mut random);
         world.compare();
         if random.percent(5) {

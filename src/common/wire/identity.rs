@@ -49,6 +49,11 @@ pub struct Identify {
     #[serde(rename = "grace", default, skip_serializing_if = "is_default")]
     #[serde(deserialize_with = "grace")]
     pub grace_ms: u16,
+    /// Whether this process asks for a seat that it has not had yet. After a restore, it then waits
+    /// for the players that return. The proof does not cover this field.
+    #[serde(rename = "newcomer", default, skip_serializing_if = "is_default")]
+    #[serde(deserialize_with = "or_default")]
+    pub is_newcomer: bool,
 }
 
 fn grace<'a, D: Deserializer<'a>>(value: D) -> Result<u16, D::Error> {
@@ -66,8 +71,15 @@ impl Identify {
         sign: impl FnOnce(&[u8]) -> Signature,
     ) -> Self {
         let (signing, nonce, proof) = (keys.signing, keys.nonce.to_be_bytes(), [0; 64]);
-        let unsigned =
-            Self { signing, nonce, has_direct_links, proof, wants_progress: true, grace_ms: 0 };
+        let unsigned = Self {
+            signing,
+            nonce,
+            has_direct_links,
+            proof,
+            wants_progress: true,
+            grace_ms: 0,
+            is_newcomer: false,
+        };
         Self { proof: sign(&unsigned.signed_bytes(subject)), ..unsigned }
     }
 

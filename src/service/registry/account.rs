@@ -118,12 +118,15 @@ pub struct ChainMembership {
     /// Whether the client is absent, and is a member only because of its own grace (rule 41).
     #[serde(with = "crate::base::codec::Since::<11>")]
     pub is_away: bool,
+    /// Whether the client has named a pool, and may have missed the answer (rule 44).
+    #[serde(with = "crate::base::codec::Since::<16>")]
+    pub may_ask_again: bool,
 }
 
 impl ChainMembership {
     /// Returns the membership of a running client.
     pub(super) fn confirmed(rank: Serial) -> Self {
-        Self { rank, until: None, is_away: false }
+        Self { rank, until: None, is_away: false, may_ask_again: false }
     }
 }
 
@@ -466,6 +469,13 @@ impl Account {
 
     pub(crate) fn is_away(&self) -> bool {
         self.membership.is_some_and(|it| it.is_away)
+    }
+
+    /// Returns whether it is a member that a newcomer would probably wait for in vain (rule 44). A
+    /// member whose session has ended by the service's fault is expected back at once.
+    pub(super) fn is_missing(&self) -> bool {
+        let has_hung_up = self.session.is_none() && self.grace.until().is_none();
+        self.membership.is_some_and(|it| it.is_away || has_hung_up && !it.may_ask_again)
     }
 
     /// Returns the grace that its process has asked for, if any.

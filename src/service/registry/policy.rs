@@ -109,6 +109,9 @@ impl Rules {
     /// Refuses a token that nothing would check, ranks grants above the host, applies a join policy
     /// to the clients that a room has, and keeps the state that an application has written.
     pub const V15: Self = Self(15);
+    /// Keeps the seats of live players through a restore, matches newcomers with members that are
+    /// present, and offers a seat that a removal has freed.
+    pub const V16: Self = Self(16);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
@@ -169,6 +172,12 @@ changes! {
     keeps_states: V15,
     /// Stores every ban apart from its removal, so that no later removal can end it.
     keeps_all_bans: V15,
+    /// Keeps the seats of a room for its players while they return from a restore.
+    keeps_seats_through_restores: V16,
+    /// Offers a room only if one of its members is present.
+    matches_present_members: V16,
+    /// Offers a room that remembers a removal, except to the removed player.
+    offers_rooms_after_removals: V16,
 }
 
 impl Default for Rules {

@@ -221,9 +221,9 @@ pub struct Peer {
     pub address: String,
     /// When the entry expires.
     pub until: Timestamp,
-    /// The rules version that created the entry. Only the test-only version 16 sets it.
+    /// The rules version that created the entry. Only the test-only version 17 sets it.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<16>")]
+    #[serde(with = "codec::Since::<17>")]
     pub made_by: Option<Rules>,
 }
 
@@ -291,9 +291,12 @@ pub struct Meta {
     /// The progress of the latest recovery.
     #[serde(with = "codec::Since::<9>")]
     pub recovery: Option<RecoveryProgress>,
-    /// Counters of the test-only rules version 16.
-    #[cfg(feature = "test-rules")]
+    /// The first serial of a restored cluster, until the recovery from the restore ends (rule 47).
     #[serde(with = "codec::Since::<16>")]
+    pub restored_at: Option<Serial>,
+    /// Counters of the test-only rules version 17.
+    #[cfg(feature = "test-rules")]
+    #[serde(with = "codec::Since::<17>")]
     pub marks: super::Marks,
 }
 

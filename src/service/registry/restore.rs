@@ -35,9 +35,9 @@ fn first_serial(of_backup: Serial, unix_micros: u64) -> Serial {
 impl Registry {
     /// Prepares this registry, taken from a backup, to be continued by a new cluster with other
     /// stores. It ends all memberships, clears the history id, and advances the serials according
-    /// to the Unix time `unix_ms`. Every state gets a new version. The ids of the old instances
-    /// stay known, so that none is reused. The next [`Self::members_changed`] names the instance
-    /// that continues.
+    /// to the Unix time `unix_ms`. Every state gets a new version, and a recovery begins. The ids
+    /// of the old instances stay known, so that none is reused. The next [`Self::members_changed`]
+    /// names the instance that continues.
     pub fn leave_history_at(&mut self, unix_ms: u64) {
         self.end_all_memberships();
         let meta = &mut self.dataset.meta;
@@ -46,6 +46,7 @@ impl Registry {
         for known in meta.instances.values_mut() {
             known.store = None;
         }
+        self.begin_restore_recovery();
         self.renumber_states();
     }
 

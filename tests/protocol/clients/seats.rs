@@ -89,6 +89,31 @@ async fn a_newcomer_takes_the_seat_of_a_former_member() {
     assert_ne!(room_of(&stage.join_with(returning).await), room_of(&host));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn two_players_meet_although_a_waiting_player_has_just_closed_its_tab() {
+    for grace in [30, 0].map(Duration::from_secs) {
+        let stage = Stage::new();
+        let player = |it| duel(it).grace(grace).watch_members(true);
+        let mut gone = stage.join_with(player).await;
+        find(&mut gone, |event| matches!(event, NodeEvent::Host(_)).then_some(())).await;
+        stage.service.expect_metric("emnetchain_offered_rooms", 1.0);
+        let room = room_of(&gone);
+        gone.detach().await.unwrap();
+        stage.service.expect_metric("emnetchain_offered_rooms", 0.0);
+        let (ada, bob) = (stage.join_with(player).await, stage.join_with(player).await);
+        assert!(room_of(&ada) == room_of(&bob) && room_of(&ada) != room);
+    }
+}
+
+#[tokio::test]
+async fn a_seat_is_offered_again_after_a_removal_without_a_ban() {
+    let stage = Stage::new();
+    let (host, mut idle) = (stage.join_with(duel).await, stage.join_with(duel).await);
+    host.remove_member(idle.id().unwrap(), "idle", Duration::ZERO).await.unwrap();
+    assert_eq!(refusal(&mut idle).await.code, "REMOVED");
+    assert_eq!(room_of(&stage.join_with(duel).await), room_of(&host));
+}
+
 #[tokio::test]
 async fn a_token_for_a_pool_covers_its_rooms_and_nobody_is_matched_into_a_ban() {
     let dir = TempDir::new().unwrap();

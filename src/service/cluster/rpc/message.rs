@@ -125,10 +125,10 @@ pub enum RpcRequest {
     /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
-    /// Asks the leader to write a mark. It belongs to the fictitious rules version 16 of test
+    /// Asks the leader to write a mark. It belongs to the fictitious rules version 17 of test
     /// builds.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "crate::base::codec::Only::<16>")]
+    #[serde(with = "crate::base::codec::Only::<17>")]
     Mark(crate::registry::Mark),
 }
 

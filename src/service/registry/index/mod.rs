@@ -113,7 +113,7 @@ impl Index {
     /// left unsettled, so the caller must settle the registry. That reopens their windows and
     /// changes nothing else.
     pub(super) fn build(dataset: &Dataset, sockets: Sockets) -> Self {
-        let mut index = Self { sockets, ..Self::default() };
+        let mut index = Self { sockets, pools: Pools::new(dataset.meta.rules), ..Self::default() };
         let mut runs = Vec::new();
         for (serial, record) in dataset.records.iter() {
             // Add each section on its own first. They are joined into runs below, when all of them

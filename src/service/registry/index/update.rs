@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::{Index, path::ClientFlags, sockets::sockets_of};
 use crate::{
-    base::ids::{Part, RepairId},
+    base::ids::{ChainName, Part, RepairId},
     registry::{
         Account, Caller, ChainKey, ChainKind, Client, ConnectionState, Past, PendingRef,
         PendingRequest, Record, Request, Section, Serial,
@@ -69,14 +69,15 @@ impl Index {
                 self.accounts.change(serial, old, new);
                 self.link_paths.change(old, new);
                 self.change_rank(old, new);
+                if let Some(room) = self.pools.change_account(old, new) {
+                    self.update_offer(room);
+                }
             }
             Some(Record::Room(room)) => {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::room));
                 self.rooms.change_room(serial, old, new);
                 self.pools.change_room(&room.chain, new);
-                let members =
-                    self.chains.of_nodes(&room.chain).map_or_default(|chain| chain.ranks.len());
-                self.pools.update(&room.chain, members);
+                self.update_offer(&room.chain);
             }
             Some(Record::Attributes(_)) => {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::attributes));
@@ -100,6 +101,11 @@ impl Index {
             Some(Record::Terms(terms)) => set_entry(&mut self.terms, terms.chain.clone(), kept),
             None => {}
         }
+    }
+
+    fn update_offer(&mut self, room: &ChainName) {
+        let members = self.chains.of_nodes(room).map_or_default(|chain| chain.ranks.len());
+        self.pools.update(room, members);
     }
 
     fn change_rank(&mut self, old: Option<&Account>, new: Option<&Account>) {

@@ -106,7 +106,8 @@ impl Registry {
         let is_closed_by_host = !room.is_held && !room.is_closed_by_moderator;
         let may_enter =
             has_seat || grants.is_moderator() || is_closed_by_host && self.outranks_host(grants);
-        let is_closed = !may_enter && self.is_closed(&request.chain);
+        let is_closed =
+            !may_enter && self.is_closed(&request.chain) && !self.awaits_players(&request.chain);
         self.ban_refusal(request, known, holder).or(is_closed.then_some(RoomNotice::Closed))
     }
 
@@ -153,7 +154,9 @@ impl Registry {
     /// Clears the closed flag of a room that has no members left. Otherwise the room would count as
     /// closed again as soon as the newcomer became a member.
     pub(super) fn open_deserted_room(&mut self, chain: &ChainName) {
-        if let Some(room) = self.room(chain).filter(|it| it.is_closed && !self.is_closed(chain)) {
+        if let Some(room) = self.room(chain).filter(|it| it.is_closed && !self.is_closed(chain))
+            && !(self.awaits_players(chain) && self.has_nodes(chain))
+        {
             let mut room = room.clone();
             room.end_closing();
             self.store_room(room);

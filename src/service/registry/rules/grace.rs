@@ -134,6 +134,7 @@ impl Registry {
         if let Some(client) = self.index.accounts.at(session) {
             self.edit_account(client, |it| it.grace.handshake_until = Timestamp::default());
         }
+        self.set_may_ask_again(session, false);
     }
 
     /// Excuses a client that is closing its session because a slow service has not welcomed it.

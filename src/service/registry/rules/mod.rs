@@ -32,6 +32,7 @@ mod receipt;
 mod recovery;
 mod removal;
 pub(super) mod repair;
+mod restored_seats;
 mod retention;
 mod room;
 pub(super) mod run;

@@ -3,29 +3,48 @@
 //! The seats limit a room's clients, not only its members. A former member can return at any time,
 //! by CONNECT or by answering a probe, so it holds a seat until a newcomer displaces it.
 
+use std::sync::Arc;
+
 use crate::{
-    base::ids::ChainName,
-    registry::{MatchOutcome, Registry, RoomNotice, Serial},
+    base::ids::{ChainName, SessionId},
+    registry::{
+        Cause, DepartureReason, MatchOutcome, Registry, Removal, RoomNotice, Serial, SignIn,
+    },
 };
+
+/// A match examines at most this many offered rooms. It skips only rooms that have removed the
+/// player, so this bounds the work for a player that many rooms have removed.
+const OFFERS_EXAMINED_MAX: usize = 16;
 
 impl Registry {
     /// Returns the number of rooms that newcomers to a pool may be matched into.
     pub(crate) fn offered_rooms(&self) -> u64 {
-        self.index.pools.len()
+        self.index.pools.count_from(self.lowest_offered_number())
     }
 
     /// Chooses the room for a CONNECT that names a pool. `holder` is the secret's client, in
     /// whichever room of the pool. This changes nothing, because the CONNECT may yet be refused.
     pub(super) fn match_room(
         &self,
-        pool: &ChainName,
+        SignIn { chain: pool, secret, .. }: &SignIn,
         holder: Option<Serial>,
+        user: Option<&Arc<str>>,
     ) -> (ChainName, MatchOutcome) {
-        let own = holder.and_then(|client| self.account_of(client)).map(|it| &it.chain);
-        if let Some(room) = own.filter(|room| self.member_count(room) > 0) {
-            return (room.clone(), MatchOutcome::Returned);
+        // A seat in a backup may have gone to another player since.
+        let own = holder.and_then(|client| self.account_of(client)).filter(|it| {
+            it.membership.is_some()
+                || self.member_count(&it.chain) > 0 && !self.awaits_players(&it.chain)
+        });
+        if let Some(account) = own {
+            return (account.chain.clone(), MatchOutcome::Returned);
         }
-        if let Some(room) = self.index.pools.oldest(pool) {
+        let is_own = |it: &Removal| {
+            !it.is_displacement
+                && (it.secret == *secret || user.is_some() && it.user.as_ref() == user)
+        };
+        let has_removed = |room| self.room(room).is_some_and(|it| it.removals.iter().any(is_own));
+        let offers = self.index.pools.offers(pool, self.lowest_offered_number());
+        if let Some(room) = offers.take(OFFERS_EXAMINED_MAX).find(|room| !has_removed(*room)) {
             return (room.clone(), MatchOutcome::Joined);
         }
         // A back end can close a room, or ban from it, before any node has joined it.
@@ -43,10 +62,28 @@ impl Registry {
         self.applied.matches.push(outcome);
     }
 
+    /// Records whether the member of a session may have missed the answer to its request for a
+    /// match. Its room then stays offered while it reconnects, so that a lost answer costs no extra
+    /// room. A member with a grace never counts, because it would hold its seat for too long.
+    pub(super) fn set_may_ask_again(&mut self, session: SessionId, may_ask_again: bool) {
+        let Some(account) = self.account_at(session) else { return };
+        let may_ask_again = may_ask_again
+            && self.rules().matches_present_members()
+            && account.own_grace_ms().is_none();
+        if account.membership.is_some_and(|it| it.may_ask_again != may_ask_again) {
+            self.edit_account(account.client, |account| {
+                account.membership.iter_mut().for_each(|it| it.may_ask_again = may_ask_again);
+            });
+        }
+    }
+
     /// Returns the notice that refuses a newcomer for whom a room has no seat. `is_match` is true
     /// if the newcomer has named the room's pool.
     pub(super) fn seat_refusal(&self, chain: &ChainName, is_match: bool) -> Option<RoomNotice> {
         let (seats, members) = (chain.seats()?, self.member_count(chain));
+        if self.awaits_players(chain) {
+            return (members >= seats).then_some(RoomNotice::Full);
+        }
         if members == 0 && !is_match && chain.numbered().is_some() {
             return Some(RoomNotice::Deserted);
         }
@@ -68,6 +105,12 @@ impl Registry {
             .chains
             .of_nodes(chain)
             .and_then(|known| known.clients.iter().find(is_former));
+        if let Some(client) = oldest.filter(|client| self.may_be_returning(*client)) {
+            // Its player may be live and linked, so nobody is told to refuse it.
+            let session = self.session_of(client);
+            self.take_out(client, Cause::Forgotten, DepartureReason::Removed, None);
+            return session.into_iter().for_each(|it| self.notify(it, RoomNotice::Displaced));
+        }
         self.dismiss(chain, Vec::from_iter(oldest), |registry, client| {
             registry.remember_displacement(client, true);
             Some(RoomNotice::Displaced)

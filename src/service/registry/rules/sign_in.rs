@@ -68,9 +68,10 @@ impl Registry {
     ) {
         let owner = self.index.accounts.with(&request.secret);
         let mut request = self.with_placeholders(request, owner);
+        let user = checked.and_then(CheckedSignIn::holder);
         let matched = request.chain.is_pool().then(|| {
             let outcome;
-            (request.to_mut().chain, outcome) = self.match_room(&request.chain, owner);
+            (request.to_mut().chain, outcome) = self.match_room(&request, owner, user.unzip().0);
             outcome
         });
         let request = &*request;
@@ -81,7 +82,6 @@ impl Registry {
         // A secret that has its seat in another room of the pool is a newcomer here (rule 44).
         let moves = account.is_some_and(|it| it.chain != *chain) && chain.numbered().is_some();
         let (known, elsewhere) = if moves { (None, owner) } else { (owner, None) };
-        let user = checked.and_then(CheckedSignIn::holder);
         let rivals = user.map_or_default(|user| self.rivals_of(chain, user, known));
         // A client that resumes, or replaces another client of its user, adds nobody to the room.
         let has_seat = known.is_some() || !rivals.is_empty();
@@ -132,6 +132,7 @@ impl Registry {
         matched.into_iter().for_each(|outcome| self.note_match(chain, outcome));
         elsewhere.into_iter().for_each(|client| self.move_out(client, *session));
         self.admit(request, keys, user, known, rivals, replaced);
+        self.set_may_ask_again(*session, matched.is_some());
     }
 
     /// Returns the other clients that hold the sockets of a CONNECT, or the side whose socket is
@@ -165,6 +166,7 @@ impl Registry {
         replaced: BTreeSet<Serial>,
     ) {
         let SignIn { session, source, chain, .. } = request;
+        self.count_returning_player(chain, known);
         if known.is_none() && rivals.is_empty() {
             self.open_deserted_room(chain);
             if replaced.is_empty() {

@@ -50,6 +50,7 @@ impl Registry {
             self.extend_feed();
         }
         self.dataset.meta.now = now;
+        self.expire_restore_recovery();
     }
 
     /// Marks the heads whose window or hold-down ends now as unsettled. A hold-down is over as soon
@@ -166,6 +167,7 @@ impl Registry {
         }
         let gone = self.index.accounts.sessions_of(instance, previous_incarnation);
         for (session, client) in gone.collect::<Vec<_>>() {
+            self.set_may_ask_again(session, false);
             self.end_session(client, session);
             self.excuse(client, self.grace_end());
             self.limit_membership(client, FAILOVER_GRACE_MS);

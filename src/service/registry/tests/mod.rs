@@ -442,6 +442,7 @@ fn session_command(name: &str, session: SessionId) -> Command {
     match name {
         "disconnect" => Command::Disconnect { session },
         "half-close" => Command::HalfClose { session },
+        "end-handshake" => Command::EndHandshake(session),
         _ => Command::Delivered { session },
     }
 }
@@ -477,7 +478,7 @@ impl goldenscript::Runner for Script {
             }
             "sign-in" => self.sign_in(&mut args)?,
             "lose" | "leave" | "count" | "signal" | "path" => self.talk(&line.name, &mut args)?,
-            "disconnect" | "half-close" | "delivered" => {
+            "disconnect" | "half-close" | "delivered" | "end-handshake" => {
                 let name = args.next_pos().ok_or("which session?")?;
                 let session = self.session(&mut args, name);
                 self.apply(session_command(&line.name, session))
@@ -590,16 +591,16 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 #[ignore = "slow"]
 fn scripts_have_the_same_output_under_older_rules() {
-    for rules in (Rules::FIRST.0..Rules::V15.0).map(Rules) {
+    for rules in (Rules::FIRST.0..Rules::V16.0).map(Rules) {
         assert!(run_scripts(".", rules) > 80);
-        assert!(run_scripts("up-to-14", rules) > 0);
-        assert!(rules == Rules::V14 || run_scripts("one-chain", rules) > 5);
+        assert!(rules > Rules::V14 || run_scripts("up-to-14", rules) > 0);
+        assert!(rules >= Rules::V14 || run_scripts("one-chain", rules) > 5);
     }
 }
 
 #[test]
 fn scripts() {
-    assert!(run_scripts(".", Rules::V15) > 80);
+    assert!(run_scripts(".", Rules::V16) > 80);
     assert!(run_scripts("up-to-14", Rules::V14) > 0);
     assert!(run_scripts("one-chain", Rules::V13) > 5);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
@@ -615,6 +616,7 @@ fn scripts() {
     assert!(run_scripts("rules-13", Rules::V12) > 3);
     assert!(run_scripts("rules-14", Rules::V13) > 4);
     assert!(run_scripts("rules-15", Rules::V14) > 8);
+    assert!(run_scripts("rules-16", Rules::V15) > 5);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {

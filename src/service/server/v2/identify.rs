@@ -8,7 +8,7 @@ use super::{
 use crate::{
     base::clock,
     registry::{
-        BoundKeys, CheckedSignIn, Command, Grants, IdentifiedSignIn, SignIn, TokenAccess,
+        BoundKeys, CheckedSignIn, Command, Grants, IdentifiedSignIn, Registry, SignIn, TokenAccess,
         queue::Claim,
     },
     server::{
@@ -42,6 +42,12 @@ impl Session {
             return self.reject_with(error_reply(Code::BadMessage, Some("proof"), text)).await;
         }
         self.count_identify("proven");
+        let must_wait = |it: &Registry, now| Some(it.postpones_newcomer(&held.request, now));
+        if identify.is_newcomer && self.server.read_replica(must_wait) == Some(true) {
+            let text = "the service was restored from a backup, and keeps this room's seats until \
+                        its players have returned; try again in half a minute";
+            return self.send_error(error_reply(Code::ChainFull, Some("chain"), text)).await;
+        }
         held.keys = Some(BoundKeys {
             keys: identify.keys(),
             has_direct_links: identify.has_direct_links,

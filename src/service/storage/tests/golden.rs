@@ -312,6 +312,24 @@ fn golden_bytes_of_farewells() {
 }
 
 #[test]
+fn golden_bytes_of_version_16() {
+    use crate::registry::{ChainMembership, Meta};
+
+    let mut page = crate::golden::Page::open("../rules-16/storage.txt");
+    let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
+    account.membership = Some(ChainMembership {
+        rank: Serial(12),
+        until: None,
+        is_away: false,
+        may_ask_again: true,
+    });
+    page.holds("record-account-matched", &(Serial(300), Record::Account(account)));
+    let restored_at = Some(Serial(1_800_000_000_000_000));
+    page.holds("meta-restored", &Meta { rules: Rules::V16, restored_at, ..Meta::default() });
+    page.close();
+}
+
+#[test]
 fn golden_bytes_of_version_13() {
     use crate::registry::{Attributes, CheckedSignIn, Grants, Removal, Room, TokenAccess};
 
@@ -394,8 +412,12 @@ fn golden_bytes_of_version_11() {
     page.holds("command-sign-in-with-grace", &command);
     let Record::Account(mut account) = account(None) else { unreachable!("an account") };
     account.keys = Some(Box::new(keys));
-    account.membership =
-        Some(ChainMembership { rank: Serial(12), until: Some(Timestamp(5000)), is_away: true });
+    account.membership = Some(ChainMembership {
+        rank: Serial(12),
+        until: Some(Timestamp(5000)),
+        is_away: true,
+        may_ask_again: false,
+    });
     page.holds("record-account-away", &(Serial(300), Record::Account(account)));
     page.close();
 }
@@ -610,7 +632,8 @@ fn golden_bytes_of_version_5() {
     let mut page = crate::golden::Page::open("../rules-5/storage.txt");
     let Record::Account(mut account) = account(Some(session())) else { unreachable!("an account") };
     for (name, until) in [("member", None), ("member-in-doubt", Some(Timestamp(5000)))] {
-        account.membership = Some(ChainMembership { rank: Serial(12), until, is_away: false });
+        account.membership =
+            Some(ChainMembership { rank: Serial(12), until, is_away: false, may_ask_again: false });
         let record = Record::Account(account.clone());
         page.holds(&format!("record-account-{name}"), &(Serial(300), record));
     }

@@ -289,8 +289,8 @@ metrics! {
     /// Quick matches in the whole cluster, by outcome: created (the node got a new room), joined
     /// (it got an offered room) or returned (it already had a seat).
     matches: IntCounterVec = "emnetchain_matches_total" ["outcome"];
-    /// Rooms that quick match offers to newcomers, over all pools. Such a room has a member and a
-    /// free seat, is open, and keeps nobody out.
+    /// Rooms that quick match offers to newcomers, over all pools. Such a room has a member that
+    /// is present and a free seat, is open, and has no ban.
     offered_rooms: IntGauge = "emnetchain_offered_rooms";
     /// Open event streams of the HTTP watch API.
     watch_streams: IntGauge = "emnetchain_watch_streams";

@@ -10,7 +10,7 @@ use super::{ServiceClient, ServiceEvent};
 use crate::{
     base::{
         clock::Instant,
-        ids::MemberId,
+        ids::{ChainName, MemberId},
         limits::{KEYS_ASKED_MAX, MEMBER_REQUEST_RATE, MESSAGE_BYTES_MAX},
         log::debug,
     },
@@ -101,6 +101,8 @@ impl ServiceClient {
         let mut identify =
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         identify.grace_ms = self.identity.grace_ms;
+        identify.is_newcomer = !self.session.was_established
+            && ChainName::parse(&credentials.chain).is_some_and(|it| it.seats().is_some());
         self.identity.requested_at.push_back(self.now);
         let access = credentials.access();
         self.identity.has_sent_large_token |= access.trim_end().len() > MESSAGE_BYTES_MAX;
