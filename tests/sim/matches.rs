@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use emnetchain_common::base::ids::{ChainName, InstanceId};
 use emnetchain_service::{
-    registry::{Applied, Command, Effect, Message, Notification, Registry, Serial},
+    registry::{Account, Applied, Command, Effect, Grace, Message, Notification, Registry, Serial},
     server::Protocol,
 };
 use emnetchain_test_support::identity::identified;
@@ -43,15 +43,23 @@ impl PoolCheck {
         let members = |room| registry.chain_members(room, Serial(0)).count();
         let welcomed = applied.effects.iter().find_map(|effect| match effect {
             Effect::Tell {
-                message: Message::News(Notification::Welcome { chain, .. }), ..
-            } => Some(chain).filter(|chain| chain.0.starts_with(POOL)),
+                message: Message::News(Notification::Welcome { chain, node, .. }),
+                ..
+            } if chain.0.starts_with(POOL) => Some((chain, registry.account_of(*node)?.secret)),
             _ => None,
         });
+        let (welcomed, secret) = welcomed.unzip();
+        let is_expected = |(_, it): (Serial, &Account)| {
+            let may_ask_again = it.membership.is_some_and(|it| it.may_ask_again);
+            it.session.is_some() || it.grace != Grace::default() || may_ask_again
+        };
         let is_offered = |room| {
             let keeps_out = registry.room(room).is_some_and(|it| {
-                it.is_closed || it.removals.iter().any(|removal| !removal.reason.is_empty())
+                let mut removals = it.removals.iter().filter(|it| !it.reason.is_empty());
+                it.is_closed || !it.bans.is_empty() || removals.any(|it| Some(it.secret) == secret)
             });
-            (1..SEATS).contains(&members(room)) && !keeps_out
+            let has_company = registry.chain_members(room, Serial(0)).any(is_expected);
+            has_company && members(room) < SEATS && !keeps_out
         };
         if let Some(new) = welcomed.filter(|room| !self.rooms.contains(room)) {
             if let Some(offered) = self.rooms.iter().find(|room| is_offered(room)) {
@@ -288,9 +296,11 @@ pub(crate) async fn play_through_a_restore(world: &mut World) {
 #[test]
 fn the_check_rejects_a_needless_room() {
     use emnetchain_common::base::ids::{
-        HeadAddr, Incarnation, InstanceId, SessionId, Source, TailAddr, Timestamp,
+        HeadAddr, Incarnation, SessionId, Source, TailAddr, Timestamp,
     };
-    use emnetchain_service::registry::{Profile, Proposal, Rules, SecretHash, SignIn};
+    use emnetchain_service::registry::{
+        BoundKeys, IdentifiedSignIn, Profile, Proposal, Rules, SecretHash, SignIn,
+    };
 
     let mut registry = Registry::default();
     let mut apply = |command: Command| {
@@ -300,8 +310,12 @@ fn the_check_rejects_a_needless_room() {
     };
     apply(Command::UpgradeRules { rules: Rules::NEWEST });
     let client = SimClient::new_v2(1);
-    let request = Box::new(SignIn {
-        session: SessionId { instance: InstanceId(1), incarnation: Incarnation(0), connection: 1 },
+    let session = SessionId { instance: InstanceId(1), incarnation: Incarnation(0), connection: 1 };
+    // A client without keys would be removed when it disconnects.
+    let keys = BoundKeys::new([1; 32], 1, true);
+    let sign_in = |it| Command::SignInWithKeys(Box::new(IdentifiedSignIn::new(it, keys)));
+    let request = SignIn {
+        session,
         source: Source::of(client.source()),
         chain: ChainName(POOL.into()),
         token: None,
@@ -311,8 +325,8 @@ fn the_check_rejects_a_needless_room() {
         secret: SecretHash([1; 32]),
         seq: 1,
         profile: Profile::default(),
-    });
-    let (registry, command, mut applied) = apply(Command::SignIn(request));
+    };
+    let (registry, command, mut applied) = apply(sign_in(request.clone()));
     let mut check = PoolCheck::default();
     assert_eq!(check.see(&registry, &command, &applied), Ok(()));
     for effect in &mut applied.effects {
@@ -324,4 +338,15 @@ fn the_check_rejects_a_needless_room() {
         }
     }
     assert!(check.see(&registry, &command, &applied).unwrap_err().starts_with("Q2"));
+
+    // The room is needless while its player may ask again, but not once that player has gone.
+    let (registry, ..) = apply(Command::Disconnect { session });
+    assert!(check.see(&registry, &command, &applied).unwrap_err().starts_with("Q2"));
+    let mut again = request.clone();
+    (again.seq, again.session.connection) = (2, 2);
+    let session = again.session;
+    apply(sign_in(again));
+    apply(Command::EndHandshake(session));
+    let (registry, ..) = apply(Command::Disconnect { session });
+    assert_eq!(check.see(&registry, &command, &applied), Ok(()));
 }
