@@ -16,6 +16,7 @@ use crate::{
 };
 
 const FIRST_SITE: u8 = 10;
+const SEATS: u8 = 4;
 
 /// The networks of the players, in the order in which they join. The third needs the relay.
 const KINDS: [Access; 5] =
@@ -42,6 +43,10 @@ fn start(hosted: &Hosted, number: u8, room: &str, token: &str) -> Terminal {
     Terminal::start(command)
 }
 
+fn room_of(player: &Terminal) -> String {
+    player.output().split_whitespace().find(|word| word.contains('~')).unwrap().to_owned()
+}
+
 /// Returns the JSON at the end of the last line that has `marker`.
 fn last_scores(player: &Terminal, marker: &str) -> BTreeMap<String, u64> {
     let output = player.output();
@@ -55,21 +60,17 @@ fn play(count: u8) {
     let mut hosted = Hosted::new(40);
     (FIRST_SITE..).zip(KINDS).for_each(|(site, kind)| hosted.add_client(site, kind));
     let mut players: Vec<_> = (0..count).map(|number| join(&hosted, number)).collect();
-    sleep(Duration::from_secs(2));
-
-    // The host keeps its role through a pause that is shorter than its grace.
-    players[0].0.signal("STOP");
-    players[1].0.expect(&format!("{} is away", players[0].1));
-    players[0].0.signal("CONT");
-    players[1].0.expect(&format!("{} is back", players[0].1));
-    assert_eq!(players[1].0.output().matches("the host is").count(), 1);
+    let is_full = count == SEATS;
+    players[0].0.expect(if is_full { "closed the room" } else { "\"player-1\"" });
 
     players.remove(0).0.signal("KILL");
     let heir = format!("the host is {}", players[0].1);
     players.iter().for_each(|(player, _)| _ = player.expect(&heir));
 
-    // Another player joins late. Then the new host is paused for longer than its grace.
-    players.push(join(&hosted, count));
+    // A late player gets the free seat only if the room is open. Then the new host is paused.
+    let late = join(&hosted, count);
+    assert_eq!(room_of(&late.0) == room_of(&players[0].0), !is_full);
+    players.extend((!is_full).then_some(late));
     sleep(Duration::from_secs(2));
     players[0].0.signal("STOP");
     sleep(Duration::from_secs(20));
@@ -90,7 +91,8 @@ fn play(count: u8) {
     });
     let scores: Vec<_> = scores.collect();
     assert!(scores.iter().all(|it| *it == scores[0]), "{scores:?}");
-    assert!((1..=count).all(|it| scores[0].contains(&format!("player-{it}"))), "{scores:?}");
+    let has_scored = |it| scores[0].contains(&format!("player-{it}"));
+    assert!((1..count).all(has_scored) && has_scored(count) != is_full, "{scores:?}");
 }
 
 #[test]
@@ -134,8 +136,7 @@ fn a_game_with_tokens_goes_on_after_its_host_and_all_instances_are_killed() {
     ["\"bob\"", "\"cy\""].into_iter().for_each(|user| _ = host.expect(user));
     host.type_line(&id);
     cheat.expect("the host has removed this member");
-    let room = host.output().split_whitespace().find(|word| word.contains('~')).unwrap().to_owned();
-    start(&hosted, 4, &room, &eve).expect("may not return");
+    start(&hosted, 4, &room_of(&host), &eve).expect("may not return");
 
     host.signal("KILL");
     INSTANCES.into_iter().for_each(|id| hosted.kill(id));

@@ -68,7 +68,7 @@ class Matchmaking(WheelCase):
         room = await self.play("ada", "bob")
         self.assertNotEqual(await self.play("cy", "dee"), room)
         refused = await expect(await self.node(self.url, room=room), emnetchain.Refused)
-        self.assertEqual(refused.code, "ROOM_FULL")
+        self.assertEqual(refused.code, "ROOM_CLOSED")
 
     async def test_a_player_who_waits_in_vain_asks_again(self):
         # Ada is matched with a host that never greets her, in a room that Bob cannot enter.
