@@ -26,6 +26,8 @@ mod online_backup;
 mod operations;
 mod outages;
 mod private_rooms;
+#[cfg(feature = "extra-tests")]
+mod restored_games;
 mod runbook;
 mod shutdown;
 #[cfg(feature = "test-rules")]
