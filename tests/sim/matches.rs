@@ -342,7 +342,7 @@ fn the_check_rejects_a_needless_room() {
     // The room is needless while its player may ask again, but not once that player has gone.
     let (registry, ..) = apply(Command::Disconnect { session });
     assert!(check.see(&registry, &command, &applied).unwrap_err().starts_with("Q2"));
-    let mut again = request.clone();
+    let mut again = request;
     (again.seq, again.session.connection) = (2, 2);
     let session = again.session;
     apply(sign_in(again));

@@ -146,8 +146,7 @@ impl LinklessNodes {
             if core.is_ready() {
                 connections.values_mut().for_each(|connection| connection.permit = None);
             }
-            if core.is_ready() != was_ready {
-                was_ready = core.is_ready();
+            if std::mem::replace(&mut was_ready, core.is_ready()) != core.is_ready() {
                 report(LinklessEvent::Ready(was_ready));
             }
             // Replies come before timeouts: a backlog in this process is not the service's delay.
