@@ -121,7 +121,7 @@ fn the_command_line_does_not_quote_a_long_input_whole() {
     for arguments in [
         &["config", "check", "--config", "long.toml"][..],
         &["config", "check", "--gather", &long],
-        &["node", &long],
+        &["node", &long[..60_000]],
         &["chain", "show", &long],
         &[&long.replace('!', "\n")],
     ] {
@@ -132,6 +132,8 @@ fn the_command_line_does_not_quote_a_long_input_whole() {
             error.len()
         );
     }
+    let error = refusal(&dir, &["node", &long]);
+    assert!(error.len() < 200 && error.contains("at most 65536 bytes"), "{error:.200}");
 }
 
 /// The file is sparse. Unlike `/dev/zero` it ends, so a regression cannot exhaust the memory.
