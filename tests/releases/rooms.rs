@@ -1,13 +1,13 @@
 //! The tokens, bans and rooms of a released cluster, through its upgrade.
 
-use emnetchain::client::Node;
+use emnetchain::client::{Node, NodeEvent};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{
     Version,
     support::{
-        Service,
+        PATIENCE, Service,
         backend::{Player, call, keys_file, sign_padded, watch},
     },
 };
@@ -51,12 +51,18 @@ async fn a_token_that_the_release_cannot_take_is_named() {
     let dir = TempDir::new().unwrap();
     let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
     let service = Version::Released.serve(&dir.path().join("data"), flags);
-    let join = async |bytes| {
+    let start = async |bytes| {
         let token = sign_padded(json!({"chain": "default", "sub": "ada"}), bytes);
-        let builder = Node::builder(&format!("emnet://{}", service.chain())).access_token(token);
-        builder.join().await.unwrap().joined().await.map_err(|error| error.to_string())
+        let url = format!("emnet://{}", service.chain());
+        Node::builder(&url).access_token(token).join().await.unwrap()
     };
-    join(4068).await.unwrap();
-    let error = join(5000).await.unwrap_err();
-    assert!(error.contains("the access token is too large for this instance"), "{error}");
+    start(4068).await.joined().await.unwrap();
+    let mut node = start(5000).await;
+    let why = loop {
+        let event = tokio::time::timeout(PATIENCE, node.next()).await.unwrap().unwrap();
+        if let NodeEvent::Refused(why) = event {
+            break why.to_string();
+        }
+    };
+    assert!(why.contains("the access token is too large for this instance"), "{why}");
 }
