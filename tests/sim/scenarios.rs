@@ -168,8 +168,9 @@ pub(crate) async fn older_copy(world: &mut World) {
     world.start(asks);
     world.run_for(ms(1_500)).await;
     world.cut_pairs(&[(knows, asks)]);
+    // The leader's word must come late, because a restarted follower refuses votes for one lease.
     for route in both((knows, old)) {
-        world.network.set_delay(route, 150, 150);
+        world.network.set_delay(route, 300, 300);
     }
     world.run_for(ms(500)).await;
     world.start(old);
