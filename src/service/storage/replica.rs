@@ -73,7 +73,7 @@ pub struct RegistryView {
 
 impl RegistryView {
     /// Calls `look` under the registry's lock, which blocks raft from applying entries. For a long
-    /// read, clone [`Registry::image`] instead, which is cheap.
+    /// read, clone [`Registry::dataset`] instead, which is cheap.
     pub fn read<T>(&self, look: impl FnOnce(&Registry) -> T) -> T {
         look(&mutex::lock(&self.replica).registry)
     }
