@@ -1,5 +1,5 @@
-//! Operations that the leader performs on the cluster itself: membership changes and upgrades of
-//! the rules version.
+//! Who belongs to the cluster: the bootstrap, the changes that the leader makes to the membership,
+//! and upgrades of the rules version.
 
 pub(super) mod announcer;
 pub(crate) mod bootstrap;
