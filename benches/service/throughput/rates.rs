@@ -52,7 +52,13 @@ impl Bench<'_> {
             check_files(2 * clients)?;
             let mut cases = self.cases(jobs);
             for round in 1..=self.options.rounds {
-                for Case { job, name, program, figures } in &mut cases {
+                // A measurement leaves closed sockets and unwritten pages to the next one, so every
+                // second round runs backwards.
+                let mut order = Vec::from_iter(&mut cases);
+                if round % 2 == 0 {
+                    order.reverse();
+                }
+                for Case { job, name, program, figures } in order {
                     let figure = self.figure(*job, *clients, program)?;
                     let (job, rate) = (job.name(), whole(figure.outcome.per_second));
                     println!("{job:9} {clients:>5} clients, round {round}: {name:14} {rate:>8}/s");
