@@ -38,6 +38,7 @@ mod readme;
 mod recovery;
 mod regions;
 mod released;
+mod round_trips;
 mod sealed;
 mod soak;
 mod soak_oracle;

@@ -1,7 +1,6 @@
-//! The long tests of the npm package: build tools from the registry, adverse networks, the time to
-//! the first message, and the speed of a link to a native node.
+//! The long tests of the npm package: build tools from the registry, adverse networks, and the
+//! speed of a link to a native node.
 
-mod first_message;
 mod native;
 mod networks;
 mod tools;

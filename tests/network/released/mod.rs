@@ -41,7 +41,7 @@ fn site(release: &Path) -> TempDir {
 }
 
 /// Returns the release's program, and its [`site`].
-pub(crate) fn build_release() -> (PathBuf, TempDir) {
+fn build_release() -> (PathBuf, TempDir) {
     build_package();
     (release::build("program"), site(&release::build("package")))
 }
