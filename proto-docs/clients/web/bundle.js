@@ -23,12 +23,10 @@ writeFileSync("dist/engine/engine_bg.wasm", engine);
 // Base64 would hide the module's repetitions from a server's compression.
 embed("dist/embedded-engine.js", "packed", gzipSync(engine, { level: 9 }).toString("base64"));
 
-// The worker is given its module, and never looks for it.
-const worker = { minify: true, define: { "import.meta.url": '""' } };
-bundle("worker.ts", "dist/worker.js", { ...worker, format: "iife" });
+bundle("worker.ts", "dist/worker.js", { minify: true, format: "iife" });
 embed("dist/embedded-worker.js", "source", readFileSync("dist/worker.js", "utf8"));
 // Node.js evaluates its own worker's text as CommonJS.
-const { outputFiles } = bundle("nodejs/worker.ts", undefined, { ...worker, format: "cjs", platform: "node", write: false });
+const { outputFiles } = bundle("nodejs/worker.ts", undefined, { minify: true, format: "cjs", platform: "node", write: false });
 embed("dist/embedded-nodejs-worker.js", "source", outputFiles[0].text);
 
 // `build` takes index.js as the sign of a whole package, so it comes last.

@@ -136,13 +136,15 @@ impl InstanceDirectory {
         std::mem::replace(&mut self.dial_delay, delay) != delay
     }
 
-    /// Returns the URLs to try for a session, in order. Chance spreads pages over instances.
+    /// Returns the URLs to try for a session, in order. Chance spreads pages over instances. The
+    /// first session begins with the first URL, which the page has drawn and is dialling already.
     pub(super) fn candidates(&self, tried: &[SocketAddr], has_token: bool) -> Vec<WebSocketUrl> {
         let all = self.given.iter().chain(&self.advertised);
         let urls = distinct(all.filter(|url| !has_token || self.check_token_for(url).is_ok()));
         let mut urls = Vec::from_iter(urls.into_iter().map(|url| {
             let last_tried = tried.iter().position(|at| *at == address_of(&url));
-            ((last_tried, !self.given.contains(&url), getrandom::u32().ok()), url)
+            let is_dialled = self.current.is_none() && url == self.given[0];
+            ((last_tried, !is_dialled, !self.given.contains(&url), getrandom::u32().ok()), url)
         }));
         urls.sort_by_key(|(rank, _)| *rank);
         urls.into_iter().map(|(_, url)| url).collect()
@@ -295,6 +297,15 @@ mod tests {
         for all in [hosts("ws://a", false), hosts("ws://a?insecure", true)] {
             assert_eq!(all, "10.0.0.4 a b.example c.example");
         }
+    }
+
+    #[test]
+    fn the_first_session_begins_with_the_first_url_unless_that_has_failed() {
+        let (directory, _) = directory(&["ws://b", "ws://a", "ws://c"]).unwrap();
+        for _ in 0..20 {
+            assert_eq!(directory.candidates(&[], false)[0].host, "b");
+        }
+        assert_eq!(directory.candidates(&[address_of(&directory.given[0])], false)[2].host, "b");
     }
 
     #[test]

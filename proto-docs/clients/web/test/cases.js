@@ -75,6 +75,71 @@ export async function eventsWaitForTheFirstListener(url) {
   await Promise.all([ada.leave(), bob.leave()]);
 }
 
+/** Returns whether a promise settles before any task has run, and so without the worker. */
+async function isImmediate(promise) {
+  let hasSettled = false;
+  promise.then(() => (hasSettled = true), () => (hasSettled = true));
+  for (let count = 0; count < 10; count++) await undefined;
+  return hasSettled;
+}
+
+export async function smallSendsResolveAtOnceAndKeepTheirOrder(url) {
+  const [ada, bob] = await pair(url);
+  const [count, { signal }] = [3000, new AbortController()];
+  const sends = [(text) => ada.broadcast(text), (text) => ada.sendTo(bob.id, text), (text) => ada.sendTo(bob.id, text, { signal })];
+  let immediate = 0;
+  for (let number = 0; number < count; number++) {
+    const sent = sends[number % 3](String(number));
+    immediate += await isImmediate(sent);
+    await sent;
+  }
+  await ada.leave();
+  for (let number = 0; number < count; number++) same((await next(bob, "message")).text, String(number));
+  same(immediate > count / 2, true);
+  await bob.leave();
+}
+
+export async function aLoopOfSendsLetsTimersRun(url) {
+  const node = await join(url);
+  await node.broadcast("first");
+  let [count, isDue] = [0, false];
+  setTimeout(() => (isDue = true));
+  for (; !isDue; count++) {
+    for (const end = performance.now() + 5; performance.now() < end; );
+    await node.broadcast("progress");
+  }
+  // The budget alone would let 500 pass.
+  same(count < 200, true);
+  await node.leave();
+}
+
+export async function promisesRunBetweenTheEventsOfABatch(url) {
+  const node = await join(url);
+  const sent = Array.from({ length: 100 }, (_, number) => String(number));
+  for (const text of [...sent, "end"]) void node.sendTo(node.id, text);
+  const heard = [];
+  const once = () => new Promise((resolve) => node.addEventListener("message", resolve, { once: true }));
+  const last = new Promise((resolve) => node.addEventListener("message", ({ text }) => text === "end" && setTimeout(resolve)));
+  for (let event; (event = await Promise.race([once(), last])); ) heard.push([event.text, event.bytes.buffer.byteLength]);
+  same(heard, [...sent, "end"].map((text) => [text, text.length]));
+  await node.leave();
+}
+
+export async function sendsBeyondTheQueueAreRefusedAndTheOthersArrive(url) {
+  const node = await join(url);
+  const data = new Uint8Array(1 << 20);
+  const heard = [];
+  node.addEventListener("message", ({ bytes }) => heard.push(bytes[0]));
+  const sends = Array.from({ length: 4500 }, (_, number) => node.sendTo(node.id, data.fill(number, 0, 1)).catch((error) => error.code));
+  const flushed = node.flush();
+  same(await Promise.all(sends), [...Array(256).fill(undefined), ...Array(4500 - 256).fill("busy")]);
+  await flushed;
+  await node.sendTo(node.id, Uint8Array.of(7));
+  while (heard.length < 257) await sleep(10);
+  same(heard, [...Array(256).keys(), 7]);
+  await node.leave();
+}
+
 export async function largeAndUnreliableMessagesArrive(url) {
   const [ada, bob] = await pair(url);
   const large = Uint8Array.from({ length: 2 << 20 }, (_, index) => index % 251);

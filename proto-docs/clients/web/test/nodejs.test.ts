@@ -291,6 +291,142 @@ describe("a blocked thread", () => {
   }
 });
 
+describe("a thread that never returns to its event loop", () => {
+  test("a send that has resolved is delivered", PATIENTLY, async (t) => {
+    const url = newRoom();
+    const peer = await joinDirectly(t, url);
+    const code = `
+      await using node = await join(url, patiently);
+      for (const text of ["one", "two", "three"]) await node.broadcast(text);
+      fs.readFileSync(0);`;
+    const running = run(url, {}, code);
+    t.after(() => running.child.kill());
+    for (const text of ["one", "two", "three"]) assert.equal((await next(peer, "message")).text, text);
+    running.child.stdin?.end();
+    await running;
+  });
+
+  test("a flood of unreliable messages takes bounded memory, flows on, and costs no membership", PATIENTLY, async (t) => {
+    const url = newRoom();
+    const peer = await joinDirectly(t, url);
+    const seen = new Set<string>();
+    peer.addEventListener("left", ({ why }) => seen.add(String(why)));
+    peer.addEventListener("message", ({ bytes }) => seen.add(bytes[0] ? "late" : "early"));
+    // It outlasts the time after which a silent member is reported.
+    const code = `
+      await using node = await join(url, patiently);
+      await node.linked();
+      const [data, start, before] = [new Uint8Array(1000), performance.now(), process.memoryUsage.rss()];
+      for (let elapsed = 0; elapsed < 8000; elapsed = performance.now() - start) node.broadcastUnreliable(data.fill(elapsed > 6000, 0, 1));
+      assert.ok(process.memoryUsage.rss() - before < 200e6);`;
+    await run(url, {}, code);
+    await t.waitFor(() => assert.deepEqual(seen, new Set(["early", "late", "left"])), { timeout: TIMEOUT_MS / 2 });
+  });
+});
+
+test("sends to a frozen member wait once its queue is full, and an aborted one is not sent", PATIENTLY, async (t) => {
+  const url = newRoom();
+  const node = await joinDirectly(t, url);
+  const code = `
+    await using node = await join(url, { ...patiently, graceMs: 30_000 });
+    let count = 0;
+    for await (const event of node) if (event.type === "message" && ++count && event.text === "end") break;
+    console.log(count);`;
+  const running = run(url, {}, code);
+  t.after(() => running.child.kill("SIGKILL"));
+  await node.linked();
+  await t.waitFor(() => assert.equal(node.members.size, 2), { timeout: TIMEOUT_MS / 2 });
+  const id = [...node.members.keys()][1] ?? assert.fail();
+  await node.sendTo(id, "first");
+  await node.flushTo(id);
+  running.child.kill("SIGSTOP");
+  const send = (size: number) => node.sendTo(id, new Uint8Array(size), { signal: AbortSignal.timeout(1000) }).then(() => true, () => false);
+  let accepted = 0;
+  while (accepted < 200 && (await send(64 << 10))) accepted++;
+  // The engine's 10 MiB, and the page's 512 KiB.
+  assert.ok(accepted <= 168, String(accepted));
+  assert.equal(await send(1), false);
+  running.child.kill("SIGCONT");
+  await node.sendTo(id, "end");
+  assert.equal((await running).stdout, `${String(accepted + 2)}\n`);
+});
+
+describe("the nodes of a process", () => {
+  const COUNT_WORKERS = `const workers = []; process.on("worker", (worker) => workers.push(worker))`;
+  const HEAR = `const hear = async (node) => { for await (const event of node) if (event.type === "message") return event.text; };`;
+
+  test("share a worker, which outlasts each of them and ends with the last", PATIENTLY, async () => {
+    const code = `${HEAR}
+      const [ada, bob, cy] = await Promise.all([0, 1, 2].map((room) => join(url + (room >> 1), patiently)));
+      await cy.leave();
+      await assert.rejects(join(url, { name: "x".repeat(33) }), { code: "bad_message" });
+      await ada.broadcast("still here");
+      assert.deepEqual([await hear(bob), workers.length], ["still here", 1]);
+      const exited = new Promise((resolve) => workers[0].once("exit", resolve));
+      await Promise.allSettled([ada.leave(), bob.leave()]);
+      await exited;
+      await (await join(url, patiently)).leave();`;
+    await run(newRoom(), { setup: COUNT_WORKERS }, code);
+  });
+
+  test("outlast the crash of one node's engine", PATIENTLY, async () => {
+    // A call without its text throws inside the engine's interface, as a panic does.
+    const code = `${HEAR}
+      const [ada, bob, cy] = [await join(url, patiently), await join(url, patiently), await join(url + 2, patiently)];
+      const { postMessage } = MessagePort.prototype;
+      MessagePort.prototype.postMessage = function (message) { postMessage.call(this, { ...message, call: null }); };
+      const spoilt = cy.flush();
+      MessagePort.prototype.postMessage = postMessage;
+      await assert.rejects(spoilt, { code: "failed", message: /the node has crashed/ });
+      await ada.broadcast("still here");
+      assert.equal(await hear(bob), "still here");
+      await Promise.allSettled([ada.leave(), bob.leave()]);`;
+    await run(newRoom(), {}, code);
+  });
+
+  test("all flush when the process exits", PATIENTLY, async (t) => {
+    const url = newRoom();
+    const peers = [await joinDirectly(t, `${url}0`), await joinDirectly(t, `${url}1`)];
+    const code = `
+      const nodes = [await join(url + 0, patiently), await join(url + 1, patiently)];
+      for (const text of ["first", "last"]) for (const node of nodes) await node.broadcast(text);
+      process.exit();`;
+    await run(url, {}, code);
+    for (const peer of peers) for (const text of ["first", "last"]) assert.equal((await next(peer, "message")).text, text);
+  });
+});
+
+test("a send that resolves while the service ends its node is reported by the next flush", PATIENTLY, async (t) => {
+  const url = newRoom();
+  const host = await joinDirectly(t, url);
+  // The blocked thread does not learn of the removal before it sends.
+  const code = `
+    const node = await join(url, patiently);
+    await node.broadcast("first");
+    fs.readFileSync(0);
+    await node.broadcast("too late").catch(() => undefined);
+    await assert.rejects(node.flush(), { code: /^(ended|lost)$/, message: /removed/i });`;
+  const running = run(url, {}, code);
+  t.after(() => running.child.kill());
+  await host.removeMember((await next(host, "message")).from ?? assert.fail());
+  await next(host, "down");
+  running.child.stdin?.end();
+  await running;
+});
+
+test("a join dials one of its URLs while its engine compiles, and keeps that connection", PATIENTLY, async (t) => {
+  using first = await Routes.to(service);
+  using second = await Routes.to(service);
+  const url = newRoom("ws", first.address);
+  const setup = `const { compile } = WebAssembly; WebAssembly.compile = async (bytes) => (await process.stdin.toArray(), compile(bytes))`;
+  const running = run(`${url},${url.replace(first.address, second.address)}`, { setup }, "await (await join(url, patiently)).leave()");
+  t.after(() => running.child.kill());
+  await t.waitFor(() => assert.equal(first.direct + second.direct, 1), { timeout: TIMEOUT_MS / 2 });
+  running.child.stdin?.end();
+  await running;
+  assert.equal(first.direct + second.direct, 1);
+});
+
 describe("await using", () => {
   test("leaves at the end of the block", PATIENTLY, async (t) => {
     const url = newRoom();

@@ -28,10 +28,10 @@ export interface Service extends AsyncDisposable {
   port: number;
 }
 
-export async function startService(program: string, directory: string): Promise<Service> {
+export async function startService(program: string, directory: string, moreFlags = ""): Promise<Service> {
   makeCertificates(directory);
-  const flags = `--chain-addr ${HOST}:0 --dis-addr ${HOST}:0 --udp-addr ${HOST}:0 --http-addr off --client-tls-cert cert.pem --client-tls-key key.pem`;
-  const child = spawn(program, flags.split(" "), { cwd: directory, env: {}, stdio: ["ignore", "pipe", "pipe"] });
+  const flags = `--chain-addr ${HOST}:0 --dis-addr ${HOST}:0 --udp-addr ${HOST}:0 --http-addr off --client-tls-cert cert.pem --client-tls-key key.pem ${moreFlags}`;
+  const child = spawn(program, flags.trim().split(" "), { cwd: directory, env: {}, stdio: ["ignore", "pipe", "pipe"] });
   const exited = once(child, "exit");
   let port = 0;
   for await (const line of createInterface(child.stdout)) {

@@ -1,9 +1,7 @@
 // Checks the arguments of calls, before anything copies or encodes them.
 
+import { ARGUMENT_BYTES_MAX } from "./engine/limits.js";
 import { EMNetChainError } from "./error.js";
-
-/** As in the engine: no text that a node takes is longer. */
-export const ARGUMENT_BYTES_MAX = 65_536;
 
 interface Types {
   string: string;

@@ -2,8 +2,9 @@
 
 import { platform } from "#platform";
 
-import { ARGUMENT_BYTES_MAX, bounded, checkType, invalid } from "./arguments.js";
+import { bounded, checkType, invalid } from "./arguments.js";
 import { fromBase64 } from "./embedded.js";
+import { ARGUMENT_BYTES_MAX, GRACE_MAX_MS, SEATS_MAX, URLS_MAX } from "./engine/limits.js";
 import { describe, EMNetChainError, type ErrorFields } from "./error.js";
 import type { NodeEvent } from "./events.js";
 import { claimIdentity, type Lease, predecessorEnded } from "./identity.js";
@@ -15,10 +16,6 @@ import { Warnings } from "./warnings.js";
 
 /** It outlasts the failover from a frozen instance, and an election. */
 const JOIN_TIMEOUT_MS = 15_000;
-
-const GRACE_MAX_MS = 30_000;
-const SEATS_MAX = 256;
-const URLS_MAX = 32;
 
 export interface JoinOptions extends CallOptions {
   /**
@@ -124,6 +121,12 @@ function listUrls(argument: string | URL | readonly (string | URL)[]): string[] 
   return urls.map(resolve);
 }
 
+/** The engine begins with the first URL, so chance must spread the pages over the instances. */
+function rotateAtRandom(urls: string[]): string[] {
+  const first = Math.floor(Math.random() * urls.length);
+  return [...urls.slice(first), ...urls.slice(0, first)];
+}
+
 /** As for a WebSocket, a path is on the page's own server, and HTTP stands for its scheme. */
 function resolve(url: string): string {
   const text = url.trim();
@@ -207,7 +210,7 @@ export async function join(
   const options = checkOptions(given);
   checkSeats(options.seats);
   const graceMs = checkGrace(options.graceMs);
-  const urls = listUrls(url);
+  const urls = rotateAtRandom(listUrls(url));
   const roomUrls = urls.map((it) => withRoom(it, options.room));
   const store = platform.identityStore(identityName(roomUrls, options), options.identityFile);
   const timeout = new AbortController();
@@ -220,6 +223,8 @@ export async function join(
   let timer;
   let hasNode = false;
   try {
+    // `ready` reports a thread that does not start.
+    thread.then((it) => it.post({ type: "dial", url: urls[0] ?? "" }, []), () => undefined);
     // The timeout is for the service, which is to blame for neither of these.
     await Promise.race([ready, Promise.all([engine, predecessorEnded(store)])]);
     timer = setTimeout(() => timeout.abort(new EMNetChainError(unavailable(urls))), JOIN_TIMEOUT_MS);

@@ -23,6 +23,11 @@ export function toEngineJson(value: unknown): string {
   return JSON.stringify(value, (_, it: unknown) => (typeof it === "string" ? bounded(it).replace(/\p{Surrogate}/gu, "\ufffd") : it));
 }
 
+/** Transfers a large buffer. To copy a small one is quicker. */
+export function transferOf({ buffer, length }: Bytes): Transferable[] {
+  return length < 4096 ? [] : [buffer];
+}
+
 /** `Call` in ../src/calls.rs. */
 export type Call =
   | "broadcast"
@@ -32,8 +37,7 @@ export type Call =
   | "linkStats"
   | "rejected"
   | { flushTo: string }
-  | { sendTo: { to: string; isAbortable: boolean } }
-  | { sendUnreliable: { to?: string } }
+  | { sendTo: string }
   | { setAccessToken: string }
   | { setData: string }
   | { setState: { epoch: number; version: number } }
@@ -50,12 +54,22 @@ export interface PipeEnd {
   candidates?: string[];
 }
 
-export type ToWorker =
-  | ({ type: "join" } & JoinRequest)
-  | { type: "call"; id: number; call: string; bytes: Uint8Array }
+/** `taken` is that of `UnreliableQuota`. */
+export type JoinMessage = { type: "join"; taken: Int32Array } & JoinRequest;
+
+/** What the engine must get in order. `accepted` is a send whose promise has resolved already. */
+export type EngineCall =
+  | { type: "call"; id: number; call: string; bytes: Bytes; hasSignal: boolean }
+  | { type: "accepted"; id: number; call: string; bytes: Bytes }
+  | { type: "unreliable"; to: string | undefined; bytes: Bytes }
   | { type: "cancel"; id: number }
+  | { type: "end"; id: number; isLeaving: boolean };
+
+export type ToWorker =
+  | { type: "dial"; url: string }
+  | JoinMessage
+  | EngineCall
   | { type: "read"; cost: number }
-  | { type: "end"; id: number; isLeaving: boolean }
   | { type: "channel"; pipe: number; channel: RTCDataChannel }
   | { type: "described"; pipe: number; end: PipeEnd };
 
@@ -64,9 +78,21 @@ export type PipeMessage =
   | { type: "connectPipe"; pipe: number; remote: string }
   | { type: "closePipe"; pipe: number };
 
+/** Events with the same fields, and their payloads one after another. */
+export interface EventRun {
+  type: "events";
+  fields: string;
+  bytes: Bytes;
+  sizes: number[];
+}
+
+/** The worker posts these in batches. `done` answers calls that have no result. */
 export type ToPage =
   | { type: "started"; key: string }
+  | { type: "done"; ids: number[] }
   | { type: "answer"; id: number; outcome: string }
-  | { type: "event"; fields: string; bytes: Bytes; cost: number }
+  | { type: "taken"; count: number }
+  | EventRun
   | { type: "ended"; error?: ErrorFields }
+  | { type: "crashed"; cause: string }
   | PipeMessage;

@@ -3,11 +3,13 @@
 // Declares `Symbol.asyncDispose` in projects whose own `lib` lacks it.
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import { checkType, invalid } from "./arguments.js";
-import { type Report, WorkerConnection } from "./connection.js";
+import { bounded, checkType, invalid } from "./arguments.js";
+import { WorkerConnection } from "./connection.js";
+import { EVENT_BYTES } from "./engine/limits.js";
 import { EMNetChainError, type ErrorFields } from "./error.js";
 import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
 import type { Lease } from "./identity.js";
+import type { EventFields } from "./inbox.js";
 import { ownFields, showFields } from "./inspect.js";
 import type { JoinRequest } from "./messages.js";
 import { type Bytes, type Data, LIMITS, snapshot, withBytes } from "./payload.js";
@@ -105,8 +107,7 @@ export class Node extends EventTarget {
     request: JoinRequest,
     observe: (event: NodeEvent) => void,
   ): [Node, () => void] {
-    const node = new Node(thread, lease, observe);
-    node.#connection.post({ type: "join", ...request });
+    const node = new Node(thread, lease, request, observe);
     const withdraw = (): void => {
       lease.report("withdraw");
       // The service may have admitted the node, and would keep its seat for the whole grace.
@@ -115,9 +116,14 @@ export class Node extends EventTarget {
     return [node, withdraw];
   }
 
-  private constructor(thread: EngineThread, lease: Lease, observe: (event: NodeEvent) => void) {
+  private constructor(thread: EngineThread, lease: Lease, request: JoinRequest, observe: (event: NodeEvent) => void) {
     super();
-    this.#connection = new WorkerConnection(thread, (report) => this.#handle(report));
+    this.#connection = new WorkerConnection(thread, request, {
+      started: (key) => (this.#key = key),
+      event: (fields, bytes) => this.#handleEvent(fields, bytes),
+      ended: (error) => this.#handleEnd(error),
+      isLooping: () => this.#queue.isLooping,
+    });
     this.#lease = lease;
     this.#observe = observe;
   }
@@ -163,33 +169,36 @@ export class Node extends EventTarget {
     return this.#trouble;
   }
 
-  /** Sends up to 16 MiB reliably to every other member. It waits while the send buffer is full. */
+  /**
+   * Sends up to 16 MiB reliably to every other member. It waits while the send buffer is full, and
+   * rejects with `busy` if 256 MiB of sends are waiting already.
+   */
   async broadcast(data: Data, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call("broadcast", signal, snapshot(data));
+    await this.#connection.send(undefined, data, signal);
   }
 
   /** Like `broadcast`, privately to one member. A slow member delays only the sends to it. */
   async sendTo(id: string, data: Data, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ sendTo: { to: checkId(id), isAbortable: Boolean(signal) } }, signal, snapshot(data));
+    await this.#connection.send(bounded(checkId(id)), data, signal);
   }
 
   /** Sends up to 1,180 bytes to every other member, like UDP. */
   broadcastUnreliable(data: Data): void {
-    this.#sendUnreliable(undefined, data);
+    this.#connection.sendUnreliable(undefined, data);
   }
 
   sendUnreliableTo(id: string, data: Data): void {
-    this.#sendUnreliable(checkId(id), data);
+    this.#connection.sendUnreliable(bounded(checkId(id)), data);
   }
 
   /** Waits until all reliable messages so far are delivered, and rejects if one is not. */
   async flush({ signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call("flush", signal);
+    await this.#connection.flush(undefined, signal);
   }
 
   /** Like `flush`, for the `sendTo` messages to one member. Other members do not delay it. */
   async flushTo(id: string, { signal }: CallOptions = {}): Promise<void> {
-    await this.#connection.call({ flushTo: checkId(id) }, signal);
+    await this.#connection.flush(checkId(id), signal);
   }
 
   /** Waits until a link to a neighbour is up. */
@@ -300,30 +309,21 @@ export class Node extends EventTarget {
     super.removeEventListener(...parameters);
   }
 
-  #sendUnreliable(to: string | undefined, data: Data): void {
-    const body = snapshot(data, LIMITS.unreliable);
-    // One that cannot be sent is lost, as any other may be.
-    this.#connection.call({ sendUnreliable: { to } }, undefined, body).catch(() => undefined);
+  #handleEnd(cause: ErrorFields | undefined): void {
+    this.#lease.report("ended");
+    const fields = cause ?? this.#refusal;
+    const error = fields ? new EMNetChainError(fields) : null;
+    this.#emit(Object.assign(new ChainEvent("close"), { error }) as NodeEvent, 0);
   }
 
-  #handle(report: Report): void {
-    if (report.type === "started") {
-      this.#key = report.key;
-    } else if (report.type === "ended") {
-      this.#lease.report("ended");
-      const fields = report.error ?? this.#refusal;
-      const error = fields ? new EMNetChainError(fields) : null;
-      this.#emit(Object.assign(new ChainEvent("close"), { error }) as NodeEvent, 0);
+  #handleEvent({ type, ...fields }: EventFields, bytes: Bytes): void {
+    const event = Object.assign(new ChainEvent(type), fields) as NodeEvent | Refusal;
+    if (event.type === "refused") {
+      this.#refusal = { code: event.trouble.code, message: event.trouble.text };
+      this.#connection.explainEnd(`the service has refused this node: ${event.trouble.text} (${event.trouble.code})`);
     } else {
-      const { type, ...fields } = JSON.parse(report.fields) as NodeEvent | Refusal;
-      const event = Object.assign(new ChainEvent(type), fields) as NodeEvent | Refusal;
-      if (event.type === "refused") {
-        this.#refusal = { code: event.trouble.code, message: event.trouble.text };
-        this.#connection.explainEnd(`the service has refused this node: ${event.trouble.text} (${event.trouble.code})`);
-      } else {
-        const hasBytes = type === "message" || type === "state";
-        this.#emit(hasBytes ? withBytes(event, report.bytes) : event, report.cost);
-      }
+      const hasBytes = type === "message" || type === "state";
+      this.#emit(hasBytes ? withBytes(event, bytes) : event, EVENT_BYTES + bytes.length);
     }
   }
 

@@ -1,5 +1,6 @@
 // What a page sends and receives, to and from bytes.
 
+import { RELIABLE_BYTES_MAX, ROOM_STATE_BYTES_MAX, UNRELIABLE_BYTES_MAX } from "./engine/limits.js";
 import { describe, EMNetChainError } from "./error.js";
 
 /** `Uint8Array<ArrayBuffer>`, written so that TypeScript before 5.7 reads it as `Uint8Array`. */
@@ -10,9 +11,9 @@ export type Data = string | ArrayBuffer | ArrayBufferView | Blob | { readonly js
 
 /** @internal */
 export const LIMITS = {
-  reliable: { subject: "the message", bytes: 16 << 20 },
-  unreliable: { subject: "the unreliable message", bytes: 1180 },
-  state: { subject: "the room's state", bytes: 16 << 10 },
+  reliable: { subject: "the message", bytes: RELIABLE_BYTES_MAX },
+  unreliable: { subject: "the unreliable message", bytes: UNRELIABLE_BYTES_MAX },
+  state: { subject: "the room's state", bytes: ROOM_STATE_BYTES_MAX },
 };
 
 type Limit = (typeof LIMITS)[keyof typeof LIMITS];
@@ -63,8 +64,13 @@ function copy(data: Exclude<Data, Blob>, limit: Limit): Bytes {
  */
 export function snapshot(data: Data, limit = LIMITS.reliable): Bytes | Blob {
   const body = data instanceof Blob ? data : copy(data, limit);
-  checkSize(body instanceof Blob ? body.size : body.length, limit);
+  checkSize(sizeOf(body), limit);
   return body;
+}
+
+/** @internal */
+export function sizeOf(body: Bytes | Blob): number {
+  return body instanceof Blob ? body.size : body.length;
 }
 
 /** @internal */

@@ -3,14 +3,32 @@
 import type { IdentityStore } from "./identity.js";
 import type { EngineCode, HostAddress, ToPage, ToWorker } from "./messages.js";
 
-/** A thread that runs worker.ts. */
+/** The page's side of a node, as its thread needs it. */
+export interface ThreadListener {
+  receive(batch: ToPage[]): void;
+  fail(cause: string): void;
+  /** Returns whether the worker lacks a call, because a `Blob` is still being read. */
+  hasBacklog(): boolean;
+  /** Returns what it has received, but not yet handled. */
+  unread(): readonly ToPage[];
+}
+
+/** One node's use of a worker, which other nodes may share. */
 export interface EngineThread {
-  /** `hasBacklog` returns whether calls are waiting to be posted. */
-  listen(receive: (message: ToPage) => void, fail: (cause: string) => void, hasBacklog: () => boolean): void;
+  listen(listener: ThreadListener): void;
   post(message: ToWorker, transfer: Transferable[]): void;
   stop(): void;
   /** Returns why the latest WebSocket could not be opened. A browser does not tell. */
   dialError?(): Error | undefined;
+}
+
+/** What a node needs of its worker's platform. */
+export interface WorkerHost {
+  post(batch: ToPage[], transfer: Transferable[]): void;
+  /** It throws if the platform forbids the URL. */
+  dial(url: URL): WebSocket;
+  /** Runs `action` after the messages and packets that are waiting. */
+  inNextTask(action: () => void): void;
 }
 
 export interface Platform {
@@ -18,6 +36,8 @@ export interface Platform {
   loadEngine(): Promise<EngineCode>;
   /** `isResumable` if a later process can resume the node's identity. */
   startThread(isResumable: boolean): Promise<EngineThread>;
+  /** Runs `action` once the promises that are settled now, and those that they settle, have run. */
+  afterMicrotasks(action: () => void): void;
   /** `name` stands for the URLs, and `file` is the option `identityFile`. */
   identityStore(name: string, file: string | undefined): IdentityStore;
   /** Returns the addresses of the URLs' hosts, which decide whether a token needs TLS. It never rejects. */

@@ -27,6 +27,10 @@ export class EventQueue {
     this.#report = report;
   }
 
+  get isLooping(): boolean {
+    return this.#wakeLoop !== null;
+  }
+
   push(event: NodeEvent, cost: number): void {
     this.#events.push([event, cost]);
     if (isUnreliable(event)) {

@@ -29,3 +29,17 @@ export function inNextTask(action: () => void): void {
   };
   port2.postMessage(null);
 }
+
+/** Returns a quicker `inNextTask` for a browser. Its open channel would keep Node.js from exiting. */
+export function taskQueue(): (action: () => void) => void {
+  const actions: (() => void)[] = [];
+  let channel: MessageChannel | undefined;
+  return (action) => {
+    if (!channel) {
+      channel = new MessageChannel();
+      channel.port1.onmessage = () => actions.shift()?.();
+    }
+    actions.push(action);
+    channel.port2.postMessage(null);
+  };
+}

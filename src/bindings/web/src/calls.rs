@@ -13,8 +13,7 @@ use serde_json::{Value, json};
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
 enum Call {
     Broadcast,
-    SendTo { to: String, is_abortable: bool },
-    SendUnreliable { to: Option<String> },
+    SendTo(String),
     Flush,
     FlushTo(String),
     Linked,
@@ -46,6 +45,12 @@ impl CallError {
 
     pub(crate) fn aborted() -> Self {
         Self::new("aborted", "the call was aborted")
+    }
+
+    /// Turns the failure of a send into the loss of its message.
+    pub(crate) fn into_loss(self) -> Self {
+        let message = format!("a message was not sent: {}", self.message);
+        Self { messages: Some(1), ..Self::new("lost", message) }
     }
 }
 
@@ -100,17 +105,14 @@ pub(crate) async fn perform(
     node: &NodeSender,
     call: &str,
     bytes: Vec<u8>,
+    is_abortable: bool,
 ) -> Result<Value, CallError> {
     match serde_json::from_str(call).map_err(|error| CallError::new("invalid", error))? {
-        Call::SendTo { to, is_abortable: true } => node.send_to(member(&to)?, bytes).await?,
+        Call::SendTo(to) if is_abortable => node.send_to(member(&to)?, bytes).await?,
         // A page need not await its sends, and relies on their order. So a message that cannot be
         // taken back is queued at once, and only its promise waits for the recipient.
-        Call::SendTo { to, is_abortable: false } => {
-            node.send_to_in_order(member(&to)?, bytes).await?;
-        }
+        Call::SendTo(to) => node.send_to_in_order(member(&to)?, bytes).await?,
         Call::Broadcast => node.broadcast(bytes).await?,
-        Call::SendUnreliable { to: Some(to) } => node.send_unreliable_to(member(&to)?, bytes)?,
-        Call::SendUnreliable { to: None } => node.broadcast_unreliable(bytes)?,
         Call::Flush => node.flush().await?,
         Call::FlushTo(to) => node.flush_to(member(&to)?).await?,
         Call::Linked => node.linked().await?,

@@ -1,6 +1,6 @@
 //! Passes a node's events to the page, as fast as that reads them.
 
-use emnetchain::client::{DepartureReason, Member, Node, NodeEvent, Trouble};
+use emnetchain::client::{DepartureReason, Member, MemberId, MemberKey, Node, NodeEvent, Trouble};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
@@ -10,7 +10,52 @@ use crate::shell::Shell;
 const WINDOW_BYTES: usize = 1 << 20;
 
 /// What an event counts beside its payload.
-const EVENT_BYTES: usize = 256;
+pub(crate) const EVENT_BYTES: usize = 256;
+
+/// The most bytes of messages that share a buffer. The page copies each message out of it.
+const RUN_BYTES_MAX: usize = 64 * 1024;
+
+/// The fields of a message: its sender, its key, and whether it is a broadcast and reliable.
+type MessageFields = (Option<MemberId>, Option<MemberKey>, bool, bool);
+
+/// Consecutive events that differ only in their payload, and so are described once.
+#[derive(Default)]
+struct EventRun {
+    /// `None` unless they are messages.
+    shared: Option<MessageFields>,
+    fields: String,
+    bytes: Vec<u8>,
+    sizes: Vec<usize>,
+}
+
+impl EventRun {
+    /// Adds an event, which may begin a new run. Returns its cost.
+    fn push(&mut self, event: &NodeEvent, node: &Node, shell: &Shell) -> usize {
+        let (shared, payload) =
+            if let NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } = event {
+                (Some((*from, *key, *is_broadcast, *is_reliable)), &bytes[..])
+            } else if let NodeEvent::State(state) = event {
+                (None, &state.data[..])
+            } else {
+                (None, &[][..])
+            };
+        let is_full = self.bytes.len() + payload.len() > RUN_BYTES_MAX;
+        if shared.is_none() || shared != self.shared || is_full {
+            let Some(fields) = describe(event, node) else { return 0 };
+            let next = Self { shared, fields: fields.to_string(), ..Self::default() };
+            std::mem::replace(self, next).emit(shell);
+        }
+        self.bytes.extend_from_slice(payload);
+        self.sizes.push(payload.len());
+        EVENT_BYTES + payload.len()
+    }
+
+    fn emit(self, shell: &Shell) {
+        if !self.sizes.is_empty() {
+            shell.emit(&self.fields, &self.bytes, &self.sizes);
+        }
+    }
+}
 
 /// What the page tells the owner of its node.
 pub(crate) enum ReaderOrder {
@@ -29,10 +74,12 @@ pub(crate) async fn forward(
         tokio::select! {
             event = node.next(), if unread < WINDOW_BYTES => {
                 let Some(event) = event else { break };
-                if let Some((fields, bytes)) = describe(&event, &node) {
-                    unread += EVENT_BYTES + bytes.len();
-                    shell.emit(&fields.to_string(), bytes, EVENT_BYTES + bytes.len());
+                let mut run = EventRun::default();
+                unread += run.push(&event, &node, &shell);
+                while unread < WINDOW_BYTES && let Some(event) = node.try_next() {
+                    unread += run.push(&event, &node, &shell);
                 }
+                run.emit(&shell);
             }
             order = orders.recv() => match order {
                 Some(ReaderOrder::Read(cost)) => unread -= cost,
@@ -49,22 +96,19 @@ pub(crate) async fn forward(
     shell.ended();
 }
 
-/// Returns the fields of an event as `events.ts` has them, and its bytes.
-fn describe<'a>(event: &'a NodeEvent, node: &Node) -> Option<(Value, &'a [u8])> {
+/// Returns the fields of an event as `events.ts` has them, without its payload.
+fn describe(event: &NodeEvent, node: &Node) -> Option<Value> {
     let fields = match event {
-        NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
-            let fields = json!({
+        NodeEvent::Message { from, key, is_broadcast, is_reliable, .. } => {
+            json!({
                 "type": "message",
                 "from": text(from),
                 "key": text(key),
                 "isBroadcast": is_broadcast,
                 "isReliable": is_reliable,
-            });
-            return Some((fields, bytes));
+            })
         }
-        NodeEvent::State(state) => {
-            return Some((json!({"type": "state", "version": state.version}), &state.data));
-        }
+        NodeEvent::State(state) => json!({"type": "state", "version": state.version}),
         NodeEvent::Gap { from, messages, .. } => {
             json!({"type": "gap", "from": text(from), "messages": messages})
         }
@@ -98,7 +142,7 @@ fn describe<'a>(event: &'a NodeEvent, node: &Node) -> Option<(Value, &'a [u8])> 
         NodeEvent::Refused(it) => json!({"type": "refused", "trouble": trouble(it)}),
         _ => return None,
     };
-    Some((fields, &[]))
+    Some(fields)
 }
 
 fn text(value: &Option<impl ToString>) -> Option<String> {

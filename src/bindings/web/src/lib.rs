@@ -1,4 +1,4 @@
-//! The client's engine, for the worker of the npm package (`../js/worker.ts`). This crate only
+//! The client's engine, for the worker of the npm package (`../js/runner.ts`). This crate only
 //! converts: [`calls`] from the page, [`events`] to it, and the browser's IO in [`shell`].
 
 #![allow(missing_docs, missing_debug_implementations, reason = "only the worker calls it")]
@@ -6,6 +6,7 @@
 mod calls;
 mod events;
 mod shell;
+mod tasks;
 
 use std::{cell::RefCell, collections::BTreeMap, rc::Rc, time::Duration};
 
@@ -13,12 +14,31 @@ use emnetchain::client::{
     ChainBuilder, Node, NodeSender,
     browser::{PageInput, PageNode},
 };
+use emnetchain_client::{ADDRESSES_MAX, limits};
+use futures_util::future::{AbortHandle, Abortable};
 use serde::Deserialize;
-use tokio::sync::{mpsc, oneshot};
+use serde_json::json;
+use tokio::sync::mpsc;
 use wasm_bindgen::prelude::*;
-use wasm_bindgen_futures::spawn_local;
 
-use self::{events::ReaderOrder, shell::Shell};
+use self::{calls::CallError, events::ReaderOrder, shell::Shell, tasks::TaskSet};
+
+/// Returns the limits that JavaScript needs before the engine has loaded, or before it copies an
+/// argument. The build writes them to `../js/engine/limits.ts`.
+#[wasm_bindgen(js_name = limitsAsJson)]
+pub fn limits_as_json() -> String {
+    let limits = json!({
+        "ARGUMENT_BYTES_MAX": limits::ARGUMENT_BYTES_MAX,
+        "EVENT_BYTES": events::EVENT_BYTES,
+        "GRACE_MAX_MS": limits::GRACE_MAX.as_secs() * 1000,
+        "RELIABLE_BYTES_MAX": limits::RELIABLE_BYTES_MAX,
+        "ROOM_STATE_BYTES_MAX": limits::ROOM_STATE_BYTES_MAX,
+        "SEATS_MAX": limits::SEATS_MAX,
+        "UNRELIABLE_BYTES_MAX": limits::UNRELIABLE_BYTES_MAX,
+        "URLS_MAX": ADDRESSES_MAX,
+    });
+    limits.to_string()
+}
 
 /// The arguments of `join`.
 #[derive(Default, Deserialize)]
@@ -39,14 +59,18 @@ struct Options {
     quick_match: bool,
 }
 
-/// One node.
+/// One node. Its inputs and orders take effect in the next [`Self::turn`].
 #[wasm_bindgen]
 pub struct Engine {
     sender: NodeSender,
     inputs: mpsc::UnboundedSender<PageInput>,
     orders: mpsc::UnboundedSender<ReaderOrder>,
-    /// Dropping an entry cancels its call.
-    calls: Rc<RefCell<BTreeMap<u32, oneshot::Sender<()>>>>,
+    /// The node's own task.
+    node: TaskSet,
+    /// The calls, and the reader of the events. Every method leaves these waiting: if a send had
+    /// been granted room but not yet polled, the next send could overtake it.
+    calls: TaskSet,
+    aborts: Rc<RefCell<BTreeMap<u32, AbortHandle>>>,
     shell: Shell,
 }
 
@@ -78,32 +102,56 @@ impl Engine {
                 shell.clone(),
             )?;
         let (sender, (orders, ordered)) = (node.sender(), mpsc::unbounded_channel());
-        spawn_local(task);
-        spawn_local(events::forward(node, ordered, shell.clone()));
-        Ok(Self { sender, inputs, orders, calls: Rc::default(), shell })
+        let (tasks, calls, aborts) = (TaskSet::default(), TaskSet::default(), Rc::default());
+        tasks.add(task);
+        calls.add(events::forward(node, ordered, shell.clone()));
+        Ok(Self { sender, inputs, orders, node: tasks, calls, aborts, shell })
     }
 
     pub fn key(&self) -> String {
         self.sender.key().to_string()
     }
 
-    /// Starts a call, which [`Shell::answer`] ends.
-    pub fn call(&self, id: u32, call: String, bytes: Vec<u8>) {
-        let (sender, calls, shell) = (self.sender.clone(), self.calls.clone(), self.shell.clone());
-        let (cancel, cancelled) = oneshot::channel();
-        calls.borrow_mut().insert(id, cancel);
-        spawn_local(async move {
-            tokio::select! {
-                biased;
-                outcome = calls::perform(&sender, &call, bytes) => shell.settle(id, outcome),
-                _ = cancelled => shell.settle(id, Err(calls::CallError::aborted())),
-            }
-            calls.borrow_mut().remove(&id);
+    /// Lets the node act on all calls and inputs since the last turn, so that the messages of those
+    /// calls share signatures and packets.
+    pub fn turn(&self) {
+        while self.node.run() | self.calls.run() {}
+    }
+
+    /// Starts a call, which [`Shell::answer`] ends. `is_accepted` if the page has resolved its
+    /// promise already.
+    pub fn call(&self, id: u32, call: String, bytes: Vec<u8>, has_signal: bool, is_accepted: bool) {
+        let (sender, aborts, shell) =
+            (self.sender.clone(), self.aborts.clone(), self.shell.clone());
+        let (abort, registration) = AbortHandle::new_pair();
+        if has_signal {
+            aborts.borrow_mut().insert(id, abort);
+        }
+        self.calls.add(async move {
+            let work = calls::perform(&sender, &call, bytes, has_signal);
+            let outcome = Abortable::new(work, registration).await;
+            let outcome = outcome.unwrap_or_else(|_| Err(CallError::aborted()));
+            shell.settle(id, outcome.map_err(|it| if is_accepted { it.into_loss() } else { it }));
+            aborts.borrow_mut().remove(&id);
         });
+        self.calls.run();
     }
 
     pub fn cancel(&self, id: u32) {
-        self.calls.borrow_mut().remove(&id);
+        if let Some(abort) = self.aborts.borrow().get(&id) {
+            abort.abort();
+        }
+        self.calls.run();
+    }
+
+    /// A message that cannot be sent is lost, as any other may be.
+    #[wasm_bindgen(js_name = sendUnreliable)]
+    pub fn send_unreliable(&self, to: Option<String>, bytes: Vec<u8>) {
+        match to.map(|id| id.parse()) {
+            None => _ = self.sender.broadcast_unreliable(bytes),
+            Some(Ok(id)) => _ = self.sender.send_unreliable_to(id, bytes),
+            Some(Err(_)) => {}
+        }
     }
 
     /// Notes that the page has read events of this cost.
@@ -113,9 +161,8 @@ impl Engine {
 
     /// Leaves or detaches, as a call with this id.
     pub fn end(&self, id: u32, is_leaving: bool) {
-        let orders = self.orders.clone();
-        // Behind the calls that have been started.
-        spawn_local(async move { _ = orders.send(ReaderOrder::End { id, is_leaving }) });
+        let _ = self.orders.send(ReaderOrder::End { id, is_leaving });
+        self.calls.run();
     }
 
     #[wasm_bindgen(js_name = socketOpened)]

@@ -8,7 +8,7 @@ use crate::calls::CallError;
 
 #[wasm_bindgen]
 extern "C" {
-    /// `Shell` in `worker.ts`. A slice is a view of the module's memory, valid during the call.
+    /// `Shell` in `shell.ts`. A slice is a view of the module's memory, valid during the call.
     #[derive(Clone)]
     pub type Shell;
 
@@ -30,9 +30,9 @@ extern "C" {
     fn set_timer(this: &Shell, milliseconds: f64);
 
     #[wasm_bindgen(method)]
-    fn answer(this: &Shell, call: u32, outcome: &str);
+    fn answer(this: &Shell, call: u32, outcome: Option<&str>);
     #[wasm_bindgen(method)]
-    pub(crate) fn emit(this: &Shell, event: &str, bytes: &[u8], cost: usize);
+    pub(crate) fn emit(this: &Shell, fields: &str, bytes: &[u8], sizes: &[usize]);
     #[wasm_bindgen(method)]
     pub(crate) fn ended(this: &Shell);
 
@@ -43,10 +43,11 @@ extern "C" {
 impl Shell {
     pub(crate) fn settle(&self, call: u32, outcome: Result<Value, CallError>) {
         let outcome = match outcome {
+            Ok(Value::Null) => return self.answer(call, None),
             Ok(value) => json!({"value": value}),
             Err(error) => json!({"error": error}),
         };
-        self.answer(call, &outcome.to_string());
+        self.answer(call, Some(&outcome.to_string()));
     }
 }
 

@@ -100,9 +100,9 @@ export async function startThread(): Promise<EngineThread> {
     try {
       const worker = await start();
       return {
-        listen(receive, fail) {
-          worker.onmessage = ({ data }: MessageEvent<ToPage>) => receive(data);
-          worker.onerror = ({ message }) => fail(message);
+        listen(listener) {
+          worker.onmessage = ({ data }: MessageEvent<ToPage[]>) => listener.receive(data);
+          worker.onerror = ({ message }) => listener.fail(message);
         },
         post: (message, transfer) => worker.postMessage(message, transfer),
         stop: () => worker.terminate(),

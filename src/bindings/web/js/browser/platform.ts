@@ -1,6 +1,7 @@
 // A web page as a platform.
 
 import type { Platform } from "../platform.js";
+import { taskQueue } from "../waiting.js";
 import { loadEngine, startThread } from "./loader.js";
 import { tabStore } from "./tab.js";
 
@@ -16,6 +17,7 @@ function privacy(url: string): number {
 export const platform: Platform = {
   loadEngine,
   startThread,
+  afterMicrotasks: taskQueue(),
   identityStore(name, file) {
     if (file !== undefined) throw new TypeError("the option identityFile needs Node.js");
     return tabStore(name);

@@ -1,10 +1,11 @@
 // Flushes the nodes that still run when the process exits, as by `process.exit`.
 //
-// An `exit` listener cannot await, but the workers run on. So it blocks, and reads their ports itself.
+// An `exit` listener cannot await, but the worker runs on. So it blocks, and reads the nodes' ports itself.
 
 import { type MessagePort, receiveMessageOnPort } from "node:worker_threads";
 
 import type { Outcome, ToPage } from "../messages.js";
+import type { ThreadListener } from "../platform.js";
 import type { DialRequest } from "./dials.js";
 
 /** A process that fails anyway waits only this long, as a Python program does. */
@@ -12,19 +13,20 @@ const HURRIED_MS = 2000;
 
 const POLL_MS = 5;
 
+const CRASHED = "the node has crashed, so messages may be lost";
+
 /** The id of the call that ends a node here. A node's own calls count from 1. */
 export const EXIT_CALL = 0;
 
 /** A node whose worker runs. */
 export interface RunningNode {
-  /** Has the worker's messages. */
+  /** Has the worker's messages about this node. */
   port: MessagePort;
   /** The worker sets its only element when it ends, even by a crash. */
   hasExited: Int32Array;
   /** Has the node flush and end, unless it is doing so already. */
   end(): void;
-  /** Returns whether the worker lacks a message, because a `Blob` is still being read. */
-  hasBacklog(): boolean;
+  listener: ThreadListener;
 }
 
 const running = new Set<RunningNode>();
@@ -42,7 +44,7 @@ function flushAll(code: number): void {
   const deadline = code === 0 ? Infinity : performance.now() + HURRIED_MS;
   for (const node of running) node.end();
   for (const node of running) {
-    const loss = awaitEnd(node, deadline) ?? (node.hasBacklog() ? "a Blob was not sent; await your sends" : undefined);
+    const loss = awaitEnd(node, deadline) ?? (node.listener.hasBacklog() ? "a Blob was not sent; await your sends" : undefined);
     if (loss === undefined) continue;
     console.warn(`emnetchain: at exit: ${loss}`);
     if (code === 0) process.exitCode = 1;
@@ -50,16 +52,20 @@ function flushAll(code: number): void {
 }
 
 /** Blocks until the node has ended, and returns why messages may be lost. */
-function awaitEnd({ port, hasExited }: RunningNode, deadline: number): string | undefined {
+function awaitEnd({ port, hasExited, listener }: RunningNode, deadline: number): string | undefined {
   let loss: string | undefined;
-  for (;;) {
+  for (let batch = listener.unread(); ; ) {
+    for (const report of batch) {
+      if (report.type === "ended") return loss;
+      if (report.type === "crashed") return CRASHED;
+      if (report.type === "answer") loss ??= lossIn(report.id, JSON.parse(report.outcome) as Outcome);
+    }
     // Read first, so that the worker's last messages are not missed.
     const isGone = Atomics.load(hasExited, 0) !== 0;
-    const message = receiveMessageOnPort(port)?.message as ToPage | DialRequest | undefined;
-    if (message?.type === "ended") return loss;
-    if (message?.type === "answer") loss ??= lossIn(message.id, JSON.parse(message.outcome) as Outcome);
+    const message = receiveMessageOnPort(port)?.message as ToPage[] | DialRequest | undefined;
+    batch = Array.isArray(message) ? message : [];
     if (message) continue;
-    if (isGone) return "the node has crashed, so messages may be lost";
+    if (isGone) return CRASHED;
     if (performance.now() >= deadline) return loss ?? "the node has not finished leaving, so messages may be lost";
     Atomics.wait(hasExited, 0, 0, POLL_MS);
   }

@@ -1,6 +1,6 @@
-// Gives a thread of Node.js the globals of a web worker, as far as ../worker.ts uses them.
+// The worker's part in each of its WebSockets. dials.ts has the calling thread's part.
 
-import { MessageChannel, type MessagePort, parentPort, type Transferable, workerData } from "node:worker_threads";
+import { MessageChannel, type MessagePort, type Transferable } from "node:worker_threads";
 
 import type { Bytes } from "../payload.js";
 import type { DialRequest, FromCaller, ToCaller } from "./dials.js";
@@ -10,20 +10,15 @@ import { openPlainSocket, type PlainSocket } from "./websocket.js";
 /** A calling thread that takes longer to report its settings is blocked, and its last ones apply. */
 const SETTINGS_WAIT_MS = 250;
 
-/** What the calling thread passes to the worker. exit.ts explains `port` and `hasExited`. */
-export interface WorkerData {
+/** What the calling thread passes to the worker for each node. */
+export interface Caller {
+  readonly port: MessagePort;
+  /** The latest that it has reported. */
   settings: Settings;
-  port: MessagePort;
-  hasExited: Int32Array;
 }
 
-const parent = parentPort as MessagePort;
-const { settings, port: caller, hasExited } = workerData as WorkerData;
-let latestSettings = settings;
-process.on("exit", () => Atomics.store(hasExited, 0, 1));
-
 /** A WebSocket that connects as one of the calling thread does. ../sockets.ts uses only these members. */
-class CallerLikeSocket {
+export class CallerLikeSocket {
   static readonly CONNECTING = 0;
   static readonly OPEN = 1;
   static readonly CLOSED = 3;
@@ -34,6 +29,7 @@ class CallerLikeSocket {
   onmessage?: ((event: { data: ArrayBuffer }) => void) | null;
   onclose?: ((event: { code: number; reason: string }) => void) | null;
 
+  readonly #caller: Caller;
   readonly #port: MessagePort;
   /** Set until the dial has begun. */
   #settingsTimer: NodeJS.Timeout | undefined;
@@ -41,11 +37,12 @@ class CallerLikeSocket {
   #ownSocket: PlainSocket | undefined;
   #unwrittenByCaller = 0;
 
-  constructor(url: URL) {
+  constructor(url: URL, caller: Caller) {
+    this.#caller = caller;
     this.url = url.href;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1.on("message", (message: FromCaller) => this.#handle(message));
-    caller.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
+    caller.port.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
     this.#settingsTimer = setTimeout(() => this.#dial(), SETTINGS_WAIT_MS);
   }
 
@@ -77,7 +74,7 @@ class CallerLikeSocket {
   #dial(): void {
     clearTimeout(this.#settingsTimer);
     this.#settingsTimer = undefined;
-    if (adoptSettings(latestSettings)) this.#ownSocket = openPlainSocket(this.url, (event) => this.#handle(event));
+    if (adoptSettings(this.#caller.settings)) this.#ownSocket = openPlainSocket(this.url, (event) => this.#handle(event));
     else this.#post({ type: "open", url: this.url });
   }
 
@@ -85,7 +82,7 @@ class CallerLikeSocket {
     if (this.readyState === CallerLikeSocket.CLOSED) return;
     switch (message.type) {
       case "settings":
-        latestSettings = message.settings;
+        this.#caller.settings = message.settings;
         if (this.#settingsTimer) this.#dial();
         break;
       case "written":
@@ -106,11 +103,3 @@ class CallerLikeSocket {
     }
   }
 }
-
-Object.assign(globalThis, {
-  WebSocket: CallerLikeSocket,
-  // The calling thread awaits "loaded" on the worker itself, which also reports a failed start.
-  postMessage: (message: unknown, { transfer }: { transfer: Transferable[] }) =>
-    (message === "loaded" ? parent : caller).postMessage(message, transfer),
-  addEventListener: parent.addEventListener.bind(parent),
-});
