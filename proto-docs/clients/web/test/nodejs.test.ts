@@ -325,8 +325,11 @@ describe("a thread that never returns to its event loop", () => {
 });
 
 test("sends to a frozen member wait once its queue is full, and an aborted one is not sent", PATIENTLY, async (t) => {
-  const url = newRoom();
-  const node = await joinDirectly(t, url);
+  // At the relay's default rate, a full queue takes nine seconds.
+  using folder = mkdtempDisposableSync(`${directory.path}/quick-`);
+  await using quick = await startService(program, folder.path, "--relay-link-rate-max 1Gbit --relay-rate-max 1Gbit");
+  const url = newRoom("ws", `127.0.0.1:${String(quick.port)}`);
+  await using node = await join(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
   const code = `
     await using node = await join(url, { ...patiently, graceMs: 30_000 });
     let count = 0;

@@ -1,7 +1,6 @@
 // Node.js as a platform. It takes the embedded copies, so that a bundled server needs no file.
 
 import { resolve } from "node:path";
-import { nextTick } from "node:process";
 
 import { embeddedEngine } from "../embedded.js";
 import type { Platform } from "../platform.js";
@@ -9,6 +8,12 @@ import { shared } from "../waiting.js";
 import { lookUp } from "./addresses.js";
 import { fileStore, memoryStore } from "./stores.js";
 import { startThread } from "./threads.js";
+
+/**
+ * A test that fakes the time replaces the global one. To import it from "node:process" would open
+ * the standard input, and make a blocking read of that fail.
+ */
+const nextTick = process.nextTick.bind(process);
 
 export const platform: Platform = {
   loadEngine: shared(async () => WebAssembly.compile(await embeddedEngine())),
