@@ -5,7 +5,11 @@ use super::{
     browser::{Browser, SITE, build_package},
     project::{Project, expect_talk},
 };
-use crate::manual::{blocks, page};
+use crate::{
+    links::poll,
+    manual::{blocks, page},
+    support::Finish as _,
+};
 
 const TRUSTED_TYPES: &str = "require-trusted-types-for 'script'";
 
@@ -26,6 +30,29 @@ fn the_package_loads_from_another_origin_and_from_an_esbuild_bundle() {
     for name in ["bundle", "cdn"] {
         expect_talk(&browser, desk.net.host(1), &format!("{SITE}/{name}.html"));
     }
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn a_page_dials_before_it_has_its_engine_and_joins_on_that_connection() {
+    build_package();
+    let desk = Desk::new("");
+    let host = desk.net.host(1);
+    let clients = || {
+        let filter = ["-Htn", "state", "established", "dport", "8081"];
+        let table = String::from_utf8(host.command("ss").args(filter).finish().stdout).unwrap();
+        Vec::from_iter(table.lines().map(|it| it.split_whitespace().nth(2).unwrap().to_owned()))
+    };
+    let browser = Browser::start(host);
+    let tab = browser.open(&format!("{SITE}/test/"));
+    tab.run(&format!(
+        "const [compile, held] = [WebAssembly.compile, new Promise((go) => (window.go = go))];
+        WebAssembly.compile = (bytes) => held.then(() => compile(bytes));
+        void (window.outcome = {JOIN})"
+    ));
+    let early = poll(|| Some(clients()).filter(|it| !it.is_empty())).expect("it dials");
+    assert_eq!(tab.run("go(), outcome"), "joined");
+    assert_eq!(clients(), early);
 }
 
 #[test]

@@ -399,22 +399,33 @@ describe("the nodes of a process", () => {
   });
 });
 
-test("a send that resolves while the service ends its node is reported by the next flush", PATIENTLY, async (t) => {
-  const url = newRoom();
-  const host = await joinDirectly(t, url);
-  // The blocked thread does not learn of the removal before it sends.
-  const code = `
-    const node = await join(url, patiently);
-    await node.broadcast("first");
-    fs.readFileSync(0);
-    await node.broadcast("too late").catch(() => undefined);
-    await assert.rejects(node.flush(), { code: /^(ended|lost)$/, message: /removed/i });`;
-  const running = run(url, {}, code);
-  t.after(() => running.child.kill());
-  await host.removeMember((await next(host, "message")).from ?? assert.fail());
-  await next(host, "down");
-  running.child.stdin?.end();
-  await running;
+describe("a send that resolves although the service has ended its node", () => {
+  const endings = {
+    flush: `await assert.rejects(node.flush(), { code: /^(ended|lost)$/, message: /removed/i })`,
+    leave: `await new Promise((resolve) => node.addEventListener("close", resolve));
+      await assert.rejects(node.leave(), { code: "lost", messages: 1, message: /removed/i })`,
+    "the exit": `process.on("exit", () => process.reallyExit(process.exitCode === 1 ? 0 : 1)); process.exit()`,
+  };
+  for (const [name, ending] of Object.entries(endings)) {
+    test(`is reported by ${name}`, PATIENTLY, async (t) => {
+      const url = newRoom();
+      const host = await joinDirectly(t, url);
+      // The blocked thread does not learn of the removal before it sends.
+      const code = `
+        const node = await join(url, patiently);
+        await node.broadcast("first");
+        fs.readFileSync(0);
+        await node.broadcast("too late");
+        ${ending}`;
+      using routes = await Routes.to(service);
+      const running = run(url.replace(new URL(url).host, routes.address), {}, code);
+      t.after(() => running.child.kill());
+      await host.removeMember((await next(host, "message")).from);
+      await t.waitFor(() => assert.equal(routes.open, 0), { timeout: TIMEOUT_MS / 2 });
+      running.child.stdin?.end();
+      await running;
+    });
+  }
 });
 
 test("a join dials one of its URLs while its engine compiles, and keeps that connection", PATIENTLY, async (t) => {

@@ -97,6 +97,11 @@ export class Routes implements Disposable {
     }
   }
 
+  /** The number of sockets that are open, on both sides of the routes. */
+  get open(): number {
+    return [...this.#sockets].filter((socket) => !socket.destroyed).length;
+  }
+
   /** Breaks the connections that are open. */
   cut(): void {
     for (const socket of this.#sockets) socket.destroy();

@@ -35,7 +35,9 @@ export class WorkerConnection {
   #hasEnded = false;
   /** What calls fail with once the node has ended. */
   #ended = ENDED;
-  /** The sends that have resolved, but have found the node ended. */
+  /** The ids of the sends that have resolved, and that the engine has not taken. */
+  readonly #accepted = new Set<number>();
+  /** How many of those it never will, because the node has ended. */
   #unsent = 0;
   /** Set while calls wait for a Blob to be read. It resolves once the last of them is posted. */
   #backlog: Promise<void> | undefined;
@@ -52,6 +54,7 @@ export class WorkerConnection {
       fail: (cause) => this.#crash(cause),
       hasBacklog: () => this.#backlog !== undefined,
       unread: () => this.#inbox.unread,
+      accepted: this.#accepted,
     });
     this.post({ type: "join", ...request, taken: this.#unreliable.taken });
   }
@@ -75,9 +78,11 @@ export class WorkerConnection {
     }
     const id = this.#expect((outcome) => {
       share.release("value" in outcome);
-      if ("error" in outcome) this.#unsent++;
+      if ("value" in outcome) this.#accepted.delete(id);
+      else this.#unsent++;
     });
-    this.post({ type: "accepted", id, call, bytes: body as Bytes }, transferOf(body as Bytes));
+    this.#accepted.add(id);
+    this.post({ type: "call", id, call, bytes: body as Bytes, hasSignal: false }, transferOf(body as Bytes));
     return undefined;
   }
 
@@ -108,9 +113,9 @@ export class WorkerConnection {
   async leave(isLeaving: boolean): Promise<void> {
     this.explainEnd(`this node has ${isLeaving ? "left" : "detached from"} its room; call join for a new node`);
     if (this.#backlog) await this.#backlog;
-    if (this.#hasEnded && this.#ended.code === ENDED.code) return;
+    const isOver = this.#hasEnded && this.#ended.code === ENDED.code;
     try {
-      await this.#request(undefined, (id) => this.post({ type: "end", id, isLeaving }));
+      if (!isOver) await this.#request(undefined, (id) => this.post({ type: "end", id, isLeaving }));
       this.#checkSent();
     } finally {
       this.end();

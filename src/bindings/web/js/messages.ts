@@ -57,10 +57,9 @@ export interface PipeEnd {
 /** `taken` is that of `UnreliableQuota`. */
 export type JoinMessage = { type: "join"; taken: Int32Array } & JoinRequest;
 
-/** What the engine must get in order. `accepted` is a send whose promise has resolved already. */
+/** What the engine must get in order. */
 export type EngineCall =
   | { type: "call"; id: number; call: string; bytes: Bytes; hasSignal: boolean }
-  | { type: "accepted"; id: number; call: string; bytes: Bytes }
   | { type: "unreliable"; to: string | undefined; bytes: Bytes }
   | { type: "cancel"; id: number }
   | { type: "end"; id: number; isLeaving: boolean };

@@ -11,6 +11,8 @@ export interface ThreadListener {
   hasBacklog(): boolean;
   /** Returns what it has received, but not yet handled. */
   unread(): readonly ToPage[];
+  /** The ids of the sends that have resolved, and that the engine has not taken. */
+  readonly accepted: ReadonlySet<number>;
 }
 
 /** One node's use of a worker, which other nodes may share. */

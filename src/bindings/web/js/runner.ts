@@ -133,10 +133,7 @@ export class NodeRunner {
 function pass(call: EngineCall, engine: Engine): void {
   switch (call.type) {
     case "call":
-      engine.call(call.id, call.call, call.bytes, call.hasSignal, false);
-      break;
-    case "accepted":
-      engine.call(call.id, call.call, call.bytes, false, true);
+      engine.call(call.id, call.call, call.bytes, call.hasSignal);
       break;
     case "unreliable":
       engine.sendUnreliable(call.to, call.bytes);

@@ -46,12 +46,6 @@ impl CallError {
     pub(crate) fn aborted() -> Self {
         Self::new("aborted", "the call was aborted")
     }
-
-    /// Turns the failure of a send into the loss of its message.
-    pub(crate) fn into_loss(self) -> Self {
-        let message = format!("a message was not sent: {}", self.message);
-        Self { messages: Some(1), ..Self::new("lost", message) }
-    }
 }
 
 impl From<SendError> for CallError {

@@ -118,9 +118,8 @@ impl Engine {
         while self.node.run() | self.calls.run() {}
     }
 
-    /// Starts a call, which [`Shell::answer`] ends. `is_accepted` if the page has resolved its
-    /// promise already.
-    pub fn call(&self, id: u32, call: String, bytes: Vec<u8>, has_signal: bool, is_accepted: bool) {
+    /// Starts a call, which [`Shell::answer`] ends.
+    pub fn call(&self, id: u32, call: String, bytes: Vec<u8>, has_signal: bool) {
         let (sender, aborts, shell) =
             (self.sender.clone(), self.aborts.clone(), self.shell.clone());
         let (abort, registration) = AbortHandle::new_pair();
@@ -130,8 +129,7 @@ impl Engine {
         self.calls.add(async move {
             let work = calls::perform(&sender, &call, bytes, has_signal);
             let outcome = Abortable::new(work, registration).await;
-            let outcome = outcome.unwrap_or_else(|_| Err(CallError::aborted()));
-            shell.settle(id, outcome.map_err(|it| if is_accepted { it.into_loss() } else { it }));
+            shell.settle(id, outcome.unwrap_or_else(|_| Err(CallError::aborted())));
             aborts.borrow_mut().remove(&id);
         });
         self.calls.run();

@@ -12,13 +12,21 @@ const SETTINGS_WAIT_MS = 250;
 
 /** What the calling thread passes to the worker for each node. */
 export interface Caller {
-  readonly port: MessagePort;
-  /** The latest that it has reported. */
+  port: MessagePort;
   settings: Settings;
 }
 
+/** All nodes share one copy, because its certificates take 200 kB. */
+let latestSettings: Settings;
+
+/** Returns the function that opens a new node's WebSockets. */
+export function dialler({ port, settings }: Caller): (url: URL) => WebSocket {
+  latestSettings = settings;
+  return (url) => new CallerLikeSocket(url, port) as unknown as WebSocket;
+}
+
 /** A WebSocket that connects as one of the calling thread does. ../sockets.ts uses only these members. */
-export class CallerLikeSocket {
+class CallerLikeSocket {
   static readonly CONNECTING = 0;
   static readonly OPEN = 1;
   static readonly CLOSED = 3;
@@ -29,7 +37,6 @@ export class CallerLikeSocket {
   onmessage?: ((event: { data: ArrayBuffer }) => void) | null;
   onclose?: ((event: { code: number; reason: string }) => void) | null;
 
-  readonly #caller: Caller;
   readonly #port: MessagePort;
   /** Set until the dial has begun. */
   #settingsTimer: NodeJS.Timeout | undefined;
@@ -37,12 +44,11 @@ export class CallerLikeSocket {
   #ownSocket: PlainSocket | undefined;
   #unwrittenByCaller = 0;
 
-  constructor(url: URL, caller: Caller) {
-    this.#caller = caller;
+  constructor(url: URL, caller: MessagePort) {
     this.url = url.href;
     const { port1, port2 } = new MessageChannel();
     this.#port = port1.on("message", (message: FromCaller) => this.#handle(message));
-    caller.port.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
+    caller.postMessage({ type: "dial", port: port2 } satisfies DialRequest, [port2]);
     this.#settingsTimer = setTimeout(() => this.#dial(), SETTINGS_WAIT_MS);
   }
 
@@ -74,7 +80,7 @@ export class CallerLikeSocket {
   #dial(): void {
     clearTimeout(this.#settingsTimer);
     this.#settingsTimer = undefined;
-    if (adoptSettings(this.#caller.settings)) this.#ownSocket = openPlainSocket(this.url, (event) => this.#handle(event));
+    if (adoptSettings(latestSettings)) this.#ownSocket = openPlainSocket(this.url, (event) => this.#handle(event));
     else this.#post({ type: "open", url: this.url });
   }
 
@@ -82,7 +88,7 @@ export class CallerLikeSocket {
     if (this.readyState === CallerLikeSocket.CLOSED) return;
     switch (message.type) {
       case "settings":
-        this.#caller.settings = message.settings;
+        latestSettings = message.settings;
         if (this.#settingsTimer) this.#dial();
         break;
       case "written":

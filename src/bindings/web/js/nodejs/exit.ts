@@ -54,9 +54,11 @@ function flushAll(code: number): void {
 /** Blocks until the node has ended, and returns why messages may be lost. */
 function awaitEnd({ port, hasExited, listener }: RunningNode, deadline: number): string | undefined {
   let loss: string | undefined;
+  const unsent = new Set(listener.accepted);
   for (let batch = listener.unread(); ; ) {
     for (const report of batch) {
-      if (report.type === "ended") return loss;
+      if (report.type === "ended") return loss ?? (unsent.size > 0 ? "the node had ended before its last messages were sent" : undefined);
+      if (report.type === "done") for (const id of report.ids) unsent.delete(id);
       if (report.type === "crashed") return CRASHED;
       if (report.type === "answer") loss ??= lossIn(report.id, JSON.parse(report.outcome) as Outcome);
     }

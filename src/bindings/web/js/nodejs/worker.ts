@@ -4,7 +4,7 @@ import { type MessagePort, parentPort, type Transferable, workerData } from "nod
 
 import type { ToWorker } from "../messages.js";
 import { NodeRunner } from "../runner.js";
-import { type Caller, CallerLikeSocket } from "./caller-like-socket.js";
+import { type Caller, dialler } from "./caller-like-socket.js";
 
 /** exit.ts explains it. */
 const hasExited = workerData as Int32Array;
@@ -15,7 +15,7 @@ process.on("exit", () => Atomics.store(hasExited, 0, 1));
   const { port } = caller;
   const runner = new NodeRunner({
     post: (batch, transfer) => port.postMessage(batch, transfer as Transferable[]),
-    dial: (url) => new CallerLikeSocket(url, caller) as unknown as WebSocket,
+    dial: dialler(caller),
     inNextTask: setImmediate,
   });
   port.on("message", (message: ToWorker) => runner.handle(message));
