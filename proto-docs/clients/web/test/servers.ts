@@ -64,6 +64,8 @@ export class Routes implements Disposable {
   proxyUrl = "";
   direct = 0;
   proxied = 0;
+  /** The connections of which neither side has closed. */
+  open = 0;
   /** Sees what the service sends. If it returns true, nothing more reaches that client. */
   withholds: (chunk: Buffer) => boolean = () => false;
   readonly #sockets = new Set<Duplex>();
@@ -88,6 +90,8 @@ export class Routes implements Disposable {
 
   #splice(client: Duplex, port: number): void {
     const server = net.connect({ host: HOST, port, noDelay: true });
+    this.open++;
+    void Promise.race([once(client, "close"), once(server, "close")]).catch(() => undefined).then(() => this.open--);
     server.on("data", (chunk: Buffer) => {
       if (this.withholds(chunk)) client.cork();
     });
@@ -95,11 +99,6 @@ export class Routes implements Disposable {
       this.#sockets.add(from);
       from.on("error", () => to.destroy()).pipe(to);
     }
-  }
-
-  /** The number of sockets that are open, on both sides of the routes. */
-  get open(): number {
-    return [...this.#sockets].filter((socket) => !socket.destroyed).length;
   }
 
   /** Breaks the connections that are open. */

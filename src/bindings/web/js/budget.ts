@@ -7,13 +7,16 @@ const KIB = 1 << 10;
 const MIB = 1 << 20;
 
 /** What a call counts beside its payload: its promise here, and its future in the engine. */
-const CALL_BYTES = KIB;
+const CALL_BYTES = 2 * KIB;
 
 /** Beyond these bytes of unanswered calls, the next is refused. The engine's memory ends at 4 GiB. */
 const QUEUE_BYTES = 256 * MIB;
 
 /** The unanswered sends to one recipient, or the broadcasts, that may have resolved already. */
 const LOCAL_BYTES = 512 * KIB;
+
+/** What a send counts there beside its payload, so that 500 small ones fit. */
+const LOCAL_SEND_BYTES = KIB;
 
 /** A larger send always waits for the engine. It takes longer than that round trip anyway. */
 const SMALL_BYTES = LOCAL_BYTES / 4;
@@ -77,7 +80,7 @@ export class SendBudget {
   #acceptingSince: number | undefined;
 
   admit(to: Recipient, size: number, mayAccept: boolean): SendShare {
-    const [cost, uncharge] = [CALL_BYTES + size, this.quota.charge(size)];
+    const [cost, uncharge] = [LOCAL_SEND_BYTES + size, this.quota.charge(size)];
     const lane = this.#lanes.get(to) ?? { bytes: 0, waiting: 0 };
     this.#lanes.set(to, lane);
     lane.bytes += cost;

@@ -91,17 +91,28 @@ function fromJson(text: string): unknown {
   }
 }
 
+const texts = new WeakMap<Bytes, string>();
+const values = new WeakMap<Bytes, unknown>();
+
+function textOf(this: { bytes: Bytes }): string {
+  const text = texts.get(this.bytes) ?? new TextDecoder("utf-8", { ignoreBOM: true }).decode(this.bytes);
+  texts.set(this.bytes, text);
+  return text;
+}
+
+function jsonOf(this: { bytes: Bytes }): unknown {
+  const value = values.get(this.bytes) ?? fromJson(textOf.call(this));
+  values.set(this.bytes, value);
+  return value;
+}
+
 /**
- * Adds the fields of a `Payload`.
+ * Adds the fields of a `Payload`. All payloads share their getters: with getters of its own, each
+ * event would take V8 half as long again to create.
  * @internal
  */
 export function withBytes<T extends object>(target: T, bytes: Bytes): T {
-  let text: string | undefined;
-  let json: unknown;
-  const decode = (): string => (text ??= new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes));
-  return Object.defineProperties(target, {
-    bytes: { value: bytes, enumerable: true },
-    text: { get: decode, enumerable: true },
-    json: { get: () => (json ??= fromJson(decode())) },
-  });
+  Object.defineProperty(target, "bytes", { value: bytes, enumerable: true });
+  Object.defineProperty(target, "text", { get: textOf, enumerable: true });
+  return Object.defineProperty(target, "json", { get: jsonOf });
 }
