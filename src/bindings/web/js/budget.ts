@@ -116,17 +116,21 @@ export class SendBudget {
 /** The unreliable messages that may wait for the engine, which queues as many. */
 const UNRELIABLE_MESSAGES_MAX = 2048;
 
+/** Some browsers have the class, but let only an isolated page pass it to a worker. */
+const CAN_SHARE = typeof SharedArrayBuffer !== "undefined" && (typeof crossOriginIsolated === "undefined" || crossOriginIsolated);
+
 /** Bounds the unreliable messages that the engine has not taken. The counts wrap around. */
 export class UnreliableQuota {
   /**
    * The worker counts here. With shared memory, as in Node.js, a thread that never returns to its
    * event loop sees that too. Otherwise the worker reports its count.
    */
-  readonly taken = new Int32Array(typeof SharedArrayBuffer === "undefined" ? new ArrayBuffer(4) : new SharedArrayBuffer(4));
+  readonly taken = new Int32Array(CAN_SHARE ? new SharedArrayBuffer(4) : new ArrayBuffer(4));
   #charged = 0;
 
   hasRoom(): boolean {
-    return ((this.#charged - Atomics.load(this.taken, 0)) | 0) < UNRELIABLE_MESSAGES_MAX;
+    const taken = CAN_SHARE ? Atomics.load(this.taken, 0) : (this.taken[0] ?? 0);
+    return ((this.#charged - taken) | 0) < UNRELIABLE_MESSAGES_MAX;
   }
 
   charge(messages: 1 | -1): void {

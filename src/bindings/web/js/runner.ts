@@ -108,8 +108,8 @@ export class NodeRunner {
       engine.turn();
       if (this.#calls.length > 0) this.#requestTurn();
       if (unreliable === 0) return;
-      const count = Atomics.add(taken, 0, unreliable) + unreliable;
-      if (taken.buffer instanceof ArrayBuffer) this.#shell.report({ type: "taken", count });
+      if (taken.buffer instanceof ArrayBuffer) this.#shell.report({ type: "taken", count: (taken[0] = (taken[0] ?? 0) + unreliable) });
+      else Atomics.add(taken, 0, unreliable);
     });
     this.#shell.postReports();
   }
