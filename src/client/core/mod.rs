@@ -279,17 +279,22 @@ impl Core {
     fn drive_shutdown(&mut self) {
         let is_drained = self.messaging.try_drain();
         let has_session = self.service.is_established();
-        match self.shutdown.poll_step(is_drained, has_session, self.service.is_joining(), self.now)
-        {
-            Some(ShutdownStep::SayGoodbye(mode)) => {
-                self.service.say_goodbye(mode == CloseMode::Leave, self.messaging.held_messages());
+        let is_joining = self.service.is_joining();
+        loop {
+            // A node that is still joining needs the time to write its LEAVE.
+            self.shutdown.skip_copies(|| !is_joining && self.links.is_leave_answered(), self.now);
+            match self.shutdown.poll_step(is_drained, has_session, is_joining, self.now) {
+                Some(ShutdownStep::SayGoodbye(mode)) => {
+                    let held = self.messaging.held_messages();
+                    return self.service.say_goodbye(mode == CloseMode::Leave, held);
+                }
+                Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
+                Some(ShutdownStep::Stop) => {
+                    self.links.close_member_links();
+                    self.links.release_paths();
+                }
+                None => return,
             }
-            Some(ShutdownStep::NotifyNeighbours) => self.links.announce_leave(),
-            Some(ShutdownStep::Stop) => {
-                self.links.close_member_links();
-                self.links.release_paths();
-            }
-            None => {}
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::base::clock::Instant;
 /// Timeout for BYE, which the service sends once the leave is durable.
 const BYE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The links' close is sent this many times, because it may be lost.
+/// The links' close is sent up to this many times, because it may be lost.
 const LEAVE_COPIES: u32 = 3;
 const LEAVE_INTERVAL: Duration = Duration::from_millis(40);
 
@@ -70,6 +70,13 @@ impl ShutdownState {
     pub(super) fn handle_bye(&mut self, now: Instant) {
         if let Self::AwaitingBye { by, .. } = self {
             *by = now;
+        }
+    }
+
+    /// Ends the wait between the copies of the links' close, if `is_answered` by every peer.
+    pub(super) fn skip_copies(&mut self, is_answered: impl FnOnce() -> bool, now: Instant) {
+        if matches!(self, Self::Notifying { sent: 1.., .. }) && is_answered() {
+            *self = Self::Notifying { sent: LEAVE_COPIES, next_at: now };
         }
     }
 

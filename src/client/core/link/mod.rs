@@ -324,6 +324,12 @@ impl Links {
         self.table.ice_links().for_each(|(_, link)| link.close(self.now, &mut self.actions));
     }
 
+    /// Returns whether no peer needs another copy of [`Self::announce_leave`].
+    pub(super) fn is_leave_answered(&mut self) -> bool {
+        let mut transports = self.table.ice_links().filter_map(|(_, it)| it.transport.as_mut());
+        transports.all(|it| it.is_closed_by_peer())
+    }
+
     /// Frees the links' allocations and pipes, because the node ends.
     pub(super) fn release_paths(&mut self) {
         self.table

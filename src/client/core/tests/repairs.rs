@@ -120,6 +120,19 @@ fn a_node_that_leaves_is_replaced_at_once() {
 }
 
 #[test]
+fn a_node_that_leaves_repeats_its_close_only_until_it_is_answered() {
+    for is_answered in [true, false] {
+        let mut area = five(0, 0);
+        if !is_answered {
+            area.kill(3);
+        }
+        area.give(4, close(CloseMode::Leave));
+        let time = area.until(|area| area.nodes[4].is_closed());
+        assert_eq!(time < Duration::from_millis(120), is_answered, "{time:?}");
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn without_the_service_links_stay_and_a_gap_is_closed_when_it_is_back() {
     let mut area = five(2, 2);

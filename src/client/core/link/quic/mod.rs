@@ -438,6 +438,11 @@ impl QuicTransport {
         }
     }
 
+    /// Returns whether the peer has closed the connection too, as it does in answer to a close.
+    pub(crate) fn is_closed_by_peer(&mut self) -> bool {
+        self.connections.iter_mut().all(|it| it.inner.stats().frame_rx.connection_close > 0)
+    }
+
     /// Returns the smoothed round-trip time.
     pub(crate) fn round_trip(&self) -> Duration {
         let connection = self.connections.first();
