@@ -165,3 +165,19 @@ fn output_waits_for_a_full_non_blocking_pipe() {
     }
     assert_exit(&pipes.command("room state red $ADMIN >&-").finish(), 74, "standard output");
 }
+
+#[test]
+#[ignore = "needs Linux"]
+fn many_piped_lines_share_their_writes_at_the_reader() {
+    const LINES: usize = 5000;
+    let pipework = Pipework::new();
+    let listener = pipework.listener();
+    let text = String::from_iter((1..=LINES).map(|number| format!("{number}\n")));
+    fs::write(pipework.dir.path().join("lines"), &text).unwrap();
+    assert!(pipework.command("node $URL --stdin --name a <lines").finish().status.success());
+    listener.expect(&format!("a: {LINES}\n"));
+    assert!(listener.output().lines().filter_map(|it| it.strip_prefix("a: ")).eq(text.lines()));
+    let counts = fs::read_to_string(format!("/proc/{}/io", listener.pid())).unwrap();
+    let writes = counts.lines().find_map(|line| line.strip_prefix("syscw: ")).unwrap();
+    assert!(writes.parse::<usize>().unwrap() < LINES, "{writes} writes");
+}

@@ -16,7 +16,7 @@ use std::{
 };
 
 use emnetchain_client::client::{
-    ChainBuilder, CloseMode, DeliveryError, Node, NodeSender, Part, Status,
+    ChainBuilder, CloseMode, DeliveryError, Node, NodeEvent, NodeSender, Part, Status,
 };
 use emnetchain_common::{
     base::limits::LINK_DELIVERY_TIMEOUT,
@@ -60,6 +60,7 @@ pub(super) fn run(args: &NodeArgs) -> Result<Exit, Failure> {
             has_details: args.details,
             has_status_line: io::stdout().is_terminal() && !args.stdin,
             hides_links: is_chat && !args.details,
+            unwritten: <_>::default(),
         };
         let lines = args.stdin.then(stdin_lines);
         // Process ids are not unique across containers.
@@ -100,12 +101,7 @@ async fn event_loop(
             }
             event = chain.next() => {
                 let Some(event) = event else { break };
-                match RoundTripProbe::from_event(&event) {
-                    Some((part, probe)) => {
-                        handle_probe(probe, part, chain, printer, meter.as_mut()).await?;
-                    }
-                    None => printer.print_event(&event, chain, &mut shown)?,
-                }
+                handle_events(event, chain, printer, &mut shown, meter.as_mut()).await?;
             }
             result = &mut input, if flushed.is_none() => {
                 flushed = Some(result);
@@ -131,6 +127,26 @@ async fn event_loop(
         complain(&describe_loss(error, deadline, &chain.status()));
     }
     Ok(if reads_input && flushed.is_err() { Exit::Unavailable } else { exit.get() })
+}
+
+/// Handles an event. The messages that are ready behind a message share its write.
+async fn handle_events(
+    first: NodeEvent,
+    chain: &mut Node,
+    printer: &Printer,
+    shown: &mut ShownEvents,
+    meter: Option<&mut RoundTripMeter>,
+) -> Result<(), EarlyExit> {
+    let mut next = Some(first);
+    while let Some(event) = next {
+        if let Some((part, probe)) = RoundTripProbe::from_event(&event) {
+            printer.flush()?;
+            return handle_probe(probe, part, chain, printer, meter).await;
+        }
+        printer.print_event(&event, chain, shown)?;
+        next = if printer.is_collecting() { chain.try_next() } else { None };
+    }
+    printer.flush()
 }
 
 fn describe_loss(error: DeliveryError, deadline: Duration, status: &Status) -> String {

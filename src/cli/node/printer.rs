@@ -1,6 +1,6 @@
 //! Prints a node's events as text or JSON.
 
-use std::time::Duration;
+use std::{cell::RefCell, time::Duration};
 
 use emnetchain_client::client::{
     DepartureReason, Grants, Host, Member, MemberId, MemberKey, Neighbour, NodeEvent, NodeSender,
@@ -16,6 +16,9 @@ use super::{member_lines::MemberLines, probe::RoundTripProbe};
 
 /// Moves the cursor to the start of the status line and clears it.
 const CLEAR: &str = "\r\x1b[K";
+
+/// The output that is collected for one write, while further events are ready.
+const UNWRITTEN_BYTES_MAX: usize = 64 * 1024;
 
 /// Why a node exits before it is asked to.
 pub(super) enum EarlyExit {
@@ -45,6 +48,8 @@ pub(super) struct Printer {
     pub(super) has_status_line: bool,
     /// Whether to leave out the links to members, whose coming and going is printed anyway.
     pub(super) hides_links: bool,
+    /// The lines of messages since the latest [`Self::flush`].
+    pub(super) unwritten: RefCell<String>,
 }
 
 /// What later lines need to know about earlier events.
@@ -76,14 +81,26 @@ impl ShownEvents {
 
 impl Printer {
     pub(super) fn print(&self, text: &str, json: &Value) -> Result<(), EarlyExit> {
-        let clear = if self.has_status_line { CLEAR } else { "" };
-        if self.is_json {
-            write(&format!("{}\n", escaped(json)))
-        } else {
-            write(&format!("{clear}{text}\n"))
-        }
+        self.add_line(&if self.is_json { escaped(json) } else { text.to_owned() });
+        self.flush()
     }
 
+    fn add_line(&self, line: &str) {
+        let clear = if self.has_status_line && !self.is_json { CLEAR } else { "" };
+        self.unwritten.borrow_mut().extend([clear, line, "\n"]);
+    }
+
+    /// Returns whether messages are unwritten, and more of them may share their write.
+    pub(super) fn is_collecting(&self) -> bool {
+        (1..UNWRITTEN_BYTES_MAX).contains(&self.unwritten.borrow().len())
+    }
+
+    pub(super) fn flush(&self) -> Result<(), EarlyExit> {
+        let text = self.unwritten.take();
+        if text.is_empty() { Ok(()) } else { write(&text) }
+    }
+
+    /// Prints an event. The line of a message waits for [`Self::flush`].
     pub(super) fn print_event(
         &self,
         event: &NodeEvent,
@@ -120,13 +137,16 @@ impl Printer {
             ),
             NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } => {
                 let (from, key) = from.zip(*key).expect("every message is verified");
-                self.print_message(from, key, bytes, *is_broadcast, *is_reliable)
+                self.add_line(&self.message_line(from, key, bytes, *is_broadcast, *is_reliable));
+                Ok(())
             }
             NodeEvent::Refused(trouble) if trouble.code == Trouble::CRASHED => {
+                self.flush()?;
                 complain(&trouble.to_string());
                 Err(EarlyExit::Crashed)
             }
             NodeEvent::Refused(trouble) => {
+                self.flush()?;
                 complain(&format!("the service refuses this node: {trouble}"));
                 Err(EarlyExit::Refused)
             }
@@ -214,36 +234,30 @@ impl Printer {
         self.print(&members.joined(*id, name, node.id() == Some(*id), &notes), &event)
     }
 
-    fn print_message(
+    fn message_line(
         &self,
         from: MemberId,
         key: MemberKey,
         bytes: &[u8],
         is_broadcast: bool,
         is_reliable: bool,
-    ) -> Result<(), EarlyExit> {
-        let (text, from) = (String::from_utf8_lossy(bytes), from.to_string());
+    ) -> String {
+        let text = String::from_utf8_lossy(bytes);
+        if self.is_json {
+            return escaped(&json!({
+                "event": if is_broadcast { "message" } else { "private" },
+                "text": text,
+                "from": from.to_string(),
+                "verified": true,
+                "key": key.to_string(),
+                "reliable": is_reliable,
+            }));
+        }
         // A tab cannot overwrite or reorder what a terminal has shown.
         let shown = Vec::from_iter(text.split('\t').map(plain)).join("\t");
-        let (event, shown) = if is_broadcast {
-            ("message", shown)
-        } else {
-            ("private", format!("* from {from}: {shown}"))
-        };
-        let key = key.to_string();
+        let shown = if is_broadcast { shown } else { format!("* from {from}: {shown}") };
         // In front, where the sender's text cannot imitate it.
-        let shown = if self.has_details { format!("[verified {key}] {shown}") } else { shown };
-        self.print(
-            &shown,
-            &json!({
-                "event": event,
-                "text": text,
-                "from": from,
-                "verified": true,
-                "key": key,
-                "reliable": is_reliable,
-            }),
-        )
+        if self.has_details { format!("[verified {key}] {shown}") } else { shown }
     }
 
     pub(super) fn print_round(
