@@ -6,7 +6,7 @@ use std::{
     time::Instant,
 };
 
-use emnetchain_client::client::{ChainBuilder, Node, NodeSender};
+use emnetchain_client::client::{ChainBuilder, Node, NodeEvent, NodeSender};
 use emnetchain_common::{
     base::{clock, limits::TRANSFER_RECEIVERS_MAX},
     platform::{console::Exit, signals},
@@ -50,6 +50,7 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
         &room.join,
         |builder| {
             let builder = room.protect(builder).event_queue_bytes(EVENT_QUEUE_BYTES);
+            let builder = builder.watch_members(true);
             args.secret_file.iter().fold(builder, ChainBuilder::secret_file)
         },
         async |node, name| {
@@ -63,8 +64,9 @@ pub(in crate::cli) fn run(args: &SendArgs) -> Result<Exit, Failure> {
                 source,
                 screen,
                 has_news: Notify::new(),
+                has_newcomer: Cell::new(false),
                 has_started: Cell::new(false),
-                is_idle: Notify::new(),
+                may_be_over: Notify::new(),
                 was_busy: Cell::new(false),
                 uploaded: Cell::new(0),
             };
@@ -83,11 +85,14 @@ struct FileSender<'a> {
     source: TransferSource,
     upload: RefCell<Upload>,
     screen: TransferScreen,
-    /// Notified at each report, once enough receivers have answered.
+    /// Notified for each newcomer, and at each report once the upload has started.
     has_news: Notify,
+    /// Whether a member has joined since the latest offer.
+    has_newcomer: Cell<bool>,
+    /// Whether enough receivers have answered.
     has_started: Cell<bool>,
-    /// Notified while the upload has started and the fate of every receiver is known.
-    is_idle: Notify,
+    /// Notified after each event, while the upload is idle.
+    may_be_over: Notify,
     /// Whether a receiver has been at work since the last call began.
     was_busy: Cell<bool>,
     uploaded: Cell<u64>,
@@ -153,9 +158,13 @@ impl FileSender<'_> {
                         let news =
                             self.upload.borrow_mut().handle_report(from, &receiver, place, state);
                         news.inspect(|(receiver, fate)| self.announce(receiver, fate));
-                        if self.has_enough_receivers() {
+                        if self.has_started.get() || self.has_enough_receivers() {
+                            self.has_started.set(true);
                             self.has_news.notify_one();
                         }
+                    } else if let Some(NodeEvent::Joined(_)) = event {
+                        self.has_newcomer.set(true);
+                        self.has_news.notify_one();
                     }
                 }
                 _ = heartbeats.tick() => {
@@ -171,31 +180,62 @@ impl FileSender<'_> {
                 let bar = bar.get_or_insert_with(|| self.screen.bar(&label(offer), offer.bytes()));
                 show_progress(bar, blocks, self.source.block_count());
             } else {
-                self.is_idle.notify_one();
+                self.may_be_over.notify_one();
             }
         }
     }
 
-    /// Returns when a last call has found nobody who lacks anything. A receiver that is far away,
-    /// or has joined late, may not have seen an offer by the time that the others have confirmed.
+    /// Returns when nobody lacks anything.
     async fn conclude(&self) -> Result<(), Failure> {
         loop {
-            self.is_idle.notified().await;
-            if self.upload.borrow().slowest().is_some() {
-                continue;
+            while !self.is_idle() {
+                self.may_be_over.notified().await;
             }
             self.was_busy.set(false);
-            let offered_at = clock::now();
-            self.offer().await?;
-            // Whoever has missed it is cut off, and cannot be served.
-            let _ = self.node.flush().await;
-            // Answers take as long as acknowledgements, but the flush may also have waited for a
-            // backlog or a repair.
-            sleep(HEARTBEAT + (clock::now() - offered_at).min(2 * HEARTBEAT)).await;
+            tokio::select! {
+                biased;
+                () = self.wait_for_all_members() => return Ok(()),
+                called = self.last_call() => called?,
+            }
             if !self.was_busy.get() {
                 return Ok(());
             }
         }
+    }
+
+    /// Returns whether the upload has started, and the fate of every receiver is known.
+    fn is_idle(&self) -> bool {
+        self.has_started.get() && self.upload.borrow().slowest().is_none()
+    }
+
+    /// Returns once the upload is idle and every other member has answered, so that no further
+    /// receiver can be in the room.
+    async fn wait_for_all_members(&self) {
+        loop {
+            if self.is_idle() && self.have_all_answered().await && self.is_idle() {
+                return;
+            }
+            self.may_be_over.notified().await;
+        }
+    }
+
+    async fn have_all_answered(&self) -> bool {
+        let Ok(members) = self.node.members().await else { return false };
+        let (upload, own) = (self.upload.borrow(), self.node.id());
+        members.iter().all(|it| Some(it.id) == own || upload.has_answered(it.id))
+    }
+
+    /// Gives the silent members time to answer. A receiver that is far away, or has joined late,
+    /// may not have seen an offer by the time that the others have confirmed.
+    async fn last_call(&self) -> Result<(), Failure> {
+        let offered_at = clock::now();
+        self.offer().await?;
+        // Whoever has missed it is cut off, and cannot be served.
+        let _ = self.node.flush().await;
+        // Answers take as long as acknowledgements, but the flush may also have waited for a
+        // backlog or a repair.
+        sleep(HEARTBEAT + (clock::now() - offered_at).min(2 * HEARTBEAT)).await;
+        Ok(())
     }
 
     fn has_enough_receivers(&self) -> bool {
@@ -204,7 +244,7 @@ impl FileSender<'_> {
 
     fn check_wait(&self, began_at: Instant) -> Result<(), Failure> {
         match self.args.wait {
-            Some(wait) if clock::now() - began_at >= wait && !self.has_enough_receivers() => {
+            Some(wait) if clock::now() - began_at >= wait => {
                 let (answered, wanted) = (self.upload.borrow().answered(), self.args.receivers);
                 let who = format!("{answered} of {}", receivers(wanted));
                 Err(Failure::unavailable(format!("{who} answered within {wait:?}")))
@@ -225,7 +265,6 @@ impl FileSender<'_> {
     /// Broadcasts offers and blocks.
     async fn transmit(&self) -> Result<Infallible, Failure> {
         self.wait_for_receivers().await?;
-        self.has_started.set(true);
         let (mut offered_at, mut blocks_since) = (clock::now(), 0);
         loop {
             self.linked().await?;
@@ -241,7 +280,7 @@ impl FileSender<'_> {
                 UploadStep::Wait => _ = timeout(HEARTBEAT, self.has_news.notified()).await,
             }
             let is_due = blocks_since >= OFFER_BLOCKS || clock::now() >= offered_at + HEARTBEAT;
-            if is_due || step == UploadStep::AnnounceRound {
+            if is_due || step == UploadStep::AnnounceRound || self.has_newcomer.get() {
                 self.offer().await?;
                 offered_at = clock::now();
                 blocks_since = 0;
@@ -250,15 +289,25 @@ impl FileSender<'_> {
     }
 
     async fn wait_for_receivers(&self) -> Result<(), Failure> {
-        loop {
+        while !self.has_started.get() {
             self.linked().await?;
             self.offer().await?;
-            // A node that has missed this offer gets a later one.
-            let _ = self.node.flush().await;
-            if self.has_enough_receivers() {
-                return Ok(());
+            let pause = async {
+                // A node that has missed this offer gets a later one.
+                let _ = self.node.flush().await;
+                sleep(HEARTBEAT).await;
+            };
+            tokio::select! {
+                () = pause => {}
+                () = self.wait_for_start_or_newcomer() => {}
             }
-            let _ = timeout(HEARTBEAT, self.has_news.notified()).await;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_start_or_newcomer(&self) {
+        while !self.has_started.get() && !self.has_newcomer.get() {
+            self.has_news.notified().await;
         }
     }
 
@@ -268,6 +317,7 @@ impl FileSender<'_> {
     }
 
     async fn offer(&self) -> Result<(), Failure> {
+        self.has_newcomer.set(false);
         let (round, offer) = (self.upload.borrow().round, &self.source.offer);
         let (sender, file) = (shown(&self.name), offer.file.clone());
         self.broadcast(TransferHeader::Offer { round, sender, file }, &offer.payload()).await

@@ -148,6 +148,10 @@ impl Upload {
         self.receivers.retain(|_, it| it.fate != Some(Fate::Gone));
     }
 
+    pub(super) fn has_answered(&self, member: MemberId) -> bool {
+        self.receivers.contains_key(&member)
+    }
+
     pub(super) fn answered(&self) -> u64 {
         self.receivers.len() as u64
     }
