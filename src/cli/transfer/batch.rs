@@ -1,5 +1,6 @@
 //! The files of one transfer at a receiver. Each entry is examined in turn: a folder is created,
-//! and a file is found to be there already, refused, or wanted.
+//! and a file is found to be there already, refused, or wanted. Entries that are in place or
+//! verified get their outcome when they are saved.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,13 +15,14 @@ use super::{
     inbox::{DownloadError, FilePlace, InboxDir, InboxPath, PlaceSearch},
     list::FileList,
     message::REQUEST_RANGES_MAX,
+    saving::{EntryOutcome, UnsavedEntries},
 };
 
-/// The most drafts of a transfer. Blocks come in order, so few files are incomplete at a time.
+/// The most incomplete files of a transfer. Blocks come in order, so there are few at a time.
 const OPEN_DOWNLOADS_MAX: usize = 8;
 
-/// An entry, and what became of it. A folder that is in place has none.
-pub(super) type EntryOutcome = (usize, Result<FilePlace, DownloadError>);
+/// The place of a file that needs no further work, or `None`.
+type EntryProgress = Result<Option<FilePlace>, DownloadError>;
 
 pub(super) struct FileBatch {
     pub(super) list: FileList,
@@ -29,11 +31,16 @@ pub(super) struct FileBatch {
     examined: usize,
     /// Of the entry after those.
     search: Option<PlaceSearch>,
+    /// The folder of the latest file that was examined, to which no link has led.
+    checked_folder: Option<usize>,
+    /// The disk's free space at the latest query, less what has been written since.
+    free_bytes: u64,
     /// Files of which no block has come, and their sum.
     wanted: BTreeSet<usize>,
     wanted_bytes: u64,
     open: BTreeMap<usize, Download>,
-    /// The blocks of the entries that have an outcome.
+    unsaved: UnsavedEntries,
+    /// The blocks of the entries that are unsaved, or have an outcome.
     settled_blocks: u64,
 }
 
@@ -46,6 +53,9 @@ impl FileBatch {
             private,
             examined: 0,
             search: None,
+            checked_folder: None,
+            free_bytes: 0,
+            unsaved: UnsavedEntries::new(),
             wanted,
             wanted_bytes: 0,
             open,
@@ -54,6 +64,10 @@ impl FileBatch {
     }
 
     pub(super) fn is_done(&self) -> bool {
+        self.lacks_nothing() && self.unsaved.is_empty()
+    }
+
+    fn lacks_nothing(&self) -> bool {
         self.examined == self.list.len() && self.wanted.is_empty() && self.open.is_empty()
     }
 
@@ -71,27 +85,28 @@ impl FileBatch {
     }
 
     /// Does a bounded amount of work. Other transfers have yet to write `reserved` bytes.
-    pub(super) fn step(&mut self, inbox: &InboxDir, reserved: u64) -> Option<EntryOutcome> {
-        if let Some((&entry, download)) = self.open.iter_mut().find(|(_, it)| it.has_work()) {
-            let outcome = download.step(inbox).transpose()?;
-            return Some(self.settle(entry, outcome));
-        }
-        let entry = self.can_examine().then_some(self.examined)?;
-        let outcome = self.examine(entry, inbox, reserved).transpose()?;
-        self.examined = entry + 1;
-        self.search = None;
-        Some(self.settle(entry, outcome))
+    pub(super) fn step(&mut self, inbox: &InboxDir, reserved: u64) -> Vec<EntryOutcome> {
+        let busy = self.open.iter_mut().find(|(_, it)| it.has_work());
+        let (entry, progress) = if let Some((&entry, download)) = busy {
+            (entry, download.step(inbox))
+        } else if self.can_examine() {
+            (self.examined, self.examine(inbox, reserved))
+        } else {
+            return Vec::new();
+        };
+        self.advance(entry, progress, inbox)
     }
 
-    /// Returns the place of a file that is there already.
-    fn examine(
-        &mut self,
-        entry: usize,
-        inbox: &InboxDir,
-        reserved: u64,
-    ) -> Result<Option<FilePlace>, DownloadError> {
+    /// Works on the next entry. Returns the place of a file that is there already.
+    fn examine(&mut self, inbox: &InboxDir, reserved: u64) -> EntryProgress {
+        let entry = self.examined;
         if let Some(content) = self.list.content(entry) {
-            let path = self.local_path(entry, inbox);
+            let (path, folder) = (self.local_path(entry, inbox), self.list.parent(entry));
+            // A search would follow a link, and tell the sender which names are free behind it.
+            if self.checked_folder != folder {
+                inbox.resolve(&path)?;
+                self.checked_folder = folder;
+            }
             let search = self.search.get_or_insert_with(|| PlaceSearch::new(path.clone(), content));
             match search.step(inbox)? {
                 Some(place) if !place.is_existing => {}
@@ -99,11 +114,16 @@ impl FileBatch {
             }
             self.want(entry, path, content, inbox, reserved)?;
         } else {
-            inbox.create_folder(&self.list.path(entry), self.private.access(entry))?;
+            let folder = inbox.create_folder(&self.list.path(entry), self.private.access(entry))?;
+            self.unsaved.add_folder(entry, folder);
         }
-        self.examined = entry + 1;
-        self.search = None;
+        self.end_examination();
         Ok(None)
+    }
+
+    fn end_examination(&mut self) {
+        self.examined += 1;
+        self.search = None;
     }
 
     fn want(
@@ -115,16 +135,22 @@ impl FileBatch {
         reserved: u64,
     ) -> Result<(), DownloadError> {
         let access = self.private.access(entry);
-        let draft = match content.size {
+        let download = match inbox.drafts.resume(&content, access) {
+            Some(draft) => Some(Download::resume(path, content, draft)?),
             // No block will come to open it.
-            0 => Some(inbox.drafts.create(&content, access)?),
-            _ => inbox.drafts.resume(&content, access),
+            None if content.size == 0 => {
+                Some(Download::new(path, content, inbox.drafts.create(&content, access)?))
+            }
+            None => None,
         };
-        let download = draft.map(|draft| Download::new(path, content, draft)).transpose()?;
-        let needed = download.as_ref().map_or(content.size, Download::lacking_bytes);
-        if !inbox.drafts.make_room(reserved.saturating_add(self.lacking_bytes() + needed)) {
-            download.map(Download::suspend);
-            return Err(DownloadError::NoSpace);
+        let own = download.as_ref().map_or(content.size, Download::lacking_bytes);
+        let needed = reserved.saturating_add(self.lacking_bytes() + own);
+        if needed > self.free_bytes {
+            let Some(free) = inbox.drafts.make_room(needed) else {
+                download.map(Download::suspend);
+                return Err(DownloadError::NoSpace);
+            };
+            self.free_bytes = free;
         }
         if let Some(download) = download {
             self.open.insert(entry, download);
@@ -141,10 +167,11 @@ impl FileBatch {
         inbox: &InboxDir,
         block: u64,
         bytes: &[u8],
-    ) -> Option<EntryOutcome> {
-        let (entry, index) = self.list.locate(block)?;
-        let outcome = self.write_to(entry, inbox, index, bytes).transpose()?;
-        Some(self.settle(entry, outcome))
+    ) -> Vec<EntryOutcome> {
+        let Some((entry, index)) = self.list.locate(block) else { return Vec::new() };
+        self.free_bytes = self.free_bytes.saturating_sub(bytes.len() as u64);
+        let progress = self.write_to(entry, inbox, index, bytes);
+        self.advance(entry, progress, inbox)
     }
 
     fn write_to(
@@ -153,7 +180,7 @@ impl FileBatch {
         inbox: &InboxDir,
         index: u64,
         bytes: &[u8],
-    ) -> Result<Option<FilePlace>, DownloadError> {
+    ) -> EntryProgress {
         if let Some(content) = self.list.content(entry)
             && self.can_open()
             && self.wanted.remove(&entry)
@@ -161,17 +188,49 @@ impl FileBatch {
             self.wanted_bytes -= content.size;
             let path = self.local_path(entry, inbox);
             let draft = inbox.drafts.create(&content, self.private.access(entry))?;
-            self.open.insert(entry, Download::new(path, content, draft)?);
+            self.open.insert(entry, Download::new(path, content, draft));
         }
         let Some(download) = self.open.get_mut(&entry) else { return Ok(None) };
         download.write(index, bytes)?;
         download.step(inbox)
     }
 
-    fn settle(&mut self, entry: usize, outcome: Result<FilePlace, DownloadError>) -> EntryOutcome {
-        self.open.remove(&entry);
-        self.settled_blocks += self.list.content(entry).map_or_default(|it| block_count(it.size));
-        (entry, outcome)
+    /// Records an entry's progress, and saves the unsaved entries if no more should join them.
+    fn advance(
+        &mut self,
+        entry: usize,
+        progress: EntryProgress,
+        inbox: &InboxDir,
+    ) -> Vec<EntryOutcome> {
+        let mut outcomes = Vec::new();
+        if let Some(result) = progress.transpose() {
+            if entry == self.examined {
+                self.end_examination();
+            }
+            self.settled_blocks +=
+                self.list.content(entry).map_or_default(|it| block_count(it.size));
+            match (result, self.open.remove(&entry)) {
+                (Ok(place), Some(download)) if !place.is_existing => {
+                    self.unsaved.add_draft(entry, download, place);
+                }
+                (Ok(place), _) => self.unsaved.add_file(entry, place, inbox),
+                (Err(error), _) => outcomes.push((entry, Err(error))),
+            }
+        }
+        if self.unsaved.is_full() || self.lacks_nothing() {
+            outcomes.extend(self.save(inbox));
+        }
+        outcomes
+    }
+
+    /// Saves the entries that lack nothing but a sync.
+    pub(super) fn save(&mut self, inbox: &InboxDir) -> Vec<EntryOutcome> {
+        let saved = self.unsaved.save(inbox);
+        for (entry, download) in saved.displaced {
+            self.settled_blocks -= download.blocks();
+            self.open.insert(entry, download);
+        }
+        saved.outcomes
     }
 
     fn local_path(&self, entry: usize, inbox: &InboxDir) -> InboxPath {
@@ -229,7 +288,34 @@ mod tests {
     fn space_that_other_transfers_need_is_not_free() {
         let dir = tempfile::tempdir().unwrap();
         let outcome = batch(1, b"x").step(&InboxDir::open(dir.path(), false).unwrap(), u64::MAX);
-        assert_matches!(outcome, Some((0, Err(DownloadError::NoSpace))));
+        assert_matches!(outcome[..], [(0, Err(DownloadError::NoSpace))]);
+    }
+
+    #[test]
+    fn a_name_that_is_taken_while_its_draft_waits_for_the_sync_is_not_overwritten() {
+        for keeps_both in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let (inbox, mut batch) =
+                (InboxDir::open(dir.path(), keeps_both).unwrap(), batch(3, b"abc"));
+            let work = |batch: &mut FileBatch| {
+                let steps = std::iter::from_fn(|| batch.has_work().then(|| batch.step(&inbox, 0)));
+                Vec::from_iter(steps.flatten())
+            };
+            work(&mut batch);
+            for (block, name, other) in [(0, "a", "abc"), (1, "b", "xyz")] {
+                assert!(batch.write(&inbox, block, b"abc").is_empty());
+                std::fs::write(dir.path().join(name), other).unwrap();
+            }
+            let mut outcomes = batch.write(&inbox, 2, b"abc");
+            outcomes.extend(work(&mut batch));
+            outcomes.sort_by_key(|(entry, _)| *entry);
+            let paths = outcomes.into_iter().map(|(_, it)| Some(it.ok()?.path.to_string()));
+            let expected = [Some("a"), keeps_both.then_some("b-ba7816bf"), Some("c")];
+            assert_eq!(Vec::from_iter(paths), expected.map(|it| it.map(String::from)));
+            assert_eq!((batch.is_done(), batch.blocks()), (true, 3));
+            assert_eq!(std::fs::read(dir.path().join("b")).unwrap(), b"xyz");
+            assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 3 + usize::from(keeps_both));
+        }
     }
 
     #[test]
@@ -238,17 +324,17 @@ mod tests {
         let (inbox, mut batch) = (InboxDir::open(dir.path(), false).unwrap(), batch(20, &bytes));
         let count = || std::fs::read_dir(&dir).unwrap().count();
         while batch.has_work() {
-            assert!(batch.step(&inbox, 0).is_none());
+            assert!(batch.step(&inbox, 0).is_empty());
         }
         for file in (0..20).rev() {
-            assert!(batch.write(&inbox, 2 * file, &bytes[..BLOCK_BYTES]).is_none());
+            assert!(batch.write(&inbox, 2 * file, &bytes[..BLOCK_BYTES]).is_empty());
         }
         assert_eq!(count(), OPEN_DOWNLOADS_MAX);
         let mut saved = 0;
         for _round in 0..2 {
             for block in batch.missing().into_iter().flatten() {
-                let outcome = batch.write(&inbox, block, &bytes[..BLOCK_BYTES]);
-                saved += usize::from(matches!(outcome, Some((_, Ok(_)))));
+                let outcomes = batch.write(&inbox, block, &bytes[..BLOCK_BYTES]);
+                saved += outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).count();
             }
         }
         assert_eq!((batch.is_done(), batch.blocks(), saved, count()), (true, 40, 20, 20));

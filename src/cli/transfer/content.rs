@@ -31,7 +31,8 @@ impl FileContent {
     }
 
     pub(super) fn hex_digest(&self) -> String {
-        self.digest.iter().map(|byte| format!("{byte:02x}")).collect()
+        let digits = self.digest.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
     }
 
     /// Returns whether data has the length of this block.

@@ -1,6 +1,6 @@
 //! One file on a receiver's disk, from its first block until it is verified and has its name.
 
-use std::{io, ops::Range};
+use std::{fs::File, io, ops::Range};
 
 use emnetchain_common::platform::{disk, files::write_all_at, sync::sync_data};
 
@@ -13,7 +13,7 @@ use super::{
 
 /// Blocks between two syncs. One sync at the end could outlast the sender's timeout. The event
 /// queue and the senders' window hold as many, so a disk that is as fast as the line stalls nobody.
-const SYNC_BLOCKS: u64 = 256;
+pub(super) const SYNC_BLOCKS: u64 = 256;
 
 pub(super) struct Download {
     content: FileContent,
@@ -30,21 +30,35 @@ pub(super) struct Download {
 }
 
 impl Download {
-    /// Starts with whatever the draft holds.
-    pub(super) fn new(path: InboxPath, content: FileContent, draft: DraftFile) -> io::Result<Self> {
-        let length = draft.file.metadata()?.len();
-        let is_full = length == content.size;
-        let blocks = if is_full { block_count(length) } else { length / BLOCK_BYTES as u64 };
-        Ok(Self {
+    /// Starts with an empty draft.
+    pub(super) fn new(path: InboxPath, content: FileContent, draft: DraftFile) -> Self {
+        Self {
             content,
             present: BlockSet::default(),
-            unscanned: 0..blocks,
-            inherited_bytes: disk::allocated(&draft.file)?,
+            unscanned: 0..0,
+            inherited_bytes: 0,
             has_inherited_blocks: false,
             draft,
             check: ContentCheck::new(content),
             place: PlaceSearch::new(path, content),
-        })
+        }
+    }
+
+    /// Starts with whatever the draft holds.
+    pub(super) fn resume(
+        path: InboxPath,
+        content: FileContent,
+        draft: DraftFile,
+    ) -> io::Result<Self> {
+        let (length, inherited_bytes) =
+            (draft.file.metadata()?.len(), disk::allocated(&draft.file)?);
+        let is_full = length == content.size;
+        let blocks = if is_full { block_count(length) } else { length / BLOCK_BYTES as u64 };
+        Ok(Self { unscanned: 0..blocks, inherited_bytes, ..Self::new(path, content, draft) })
+    }
+
+    pub(super) fn file(&self) -> &File {
+        &self.draft.file
     }
 
     /// Stores a block, unless it is a duplicate or does not fit the offer.
@@ -63,7 +77,7 @@ impl Download {
         !self.unscanned.is_empty() || self.check.has_work(self.present.first_missing())
     }
 
-    /// Reads some blocks as the disk has them. Returns the file's place once it is there.
+    /// Reads some blocks as the disk has them. Returns the file's place once it is verified.
     pub(super) fn step(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
         if !self.unscanned.is_empty() {
             self.scan()?;
@@ -71,7 +85,8 @@ impl Download {
         }
         match self.check.step(&self.draft.file, self.present.first_missing())? {
             None => Ok(None),
-            Some(true) => self.publish(inbox),
+            // The directory may have changed since the offer.
+            Some(true) => self.place.step(inbox),
             Some(false) if self.has_inherited_blocks => {
                 // A power cut may have torn one of them.
                 self.draft.file.set_len(0)?;
@@ -97,16 +112,19 @@ impl Download {
         Ok(())
     }
 
-    /// The place is searched only now, because the directory may have changed since the offer.
-    fn publish(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
-        let Some(place) = self.place.step(inbox)? else { return Ok(None) };
-        if place.is_existing {
-            return Ok(Some(place));
-        }
+    /// Moves the synced draft to the free place that [`Self::step`] has returned. Returns `None` if
+    /// that has been taken since, and further steps must find another.
+    pub(super) fn publish(
+        &mut self,
+        place: FilePlace,
+        inbox: &InboxDir,
+    ) -> Result<Option<FilePlace>, DownloadError> {
         match self.draft.publish(&inbox.resolve(&place.path)?) {
             Ok(()) => Ok(Some(place)),
-            // The next step looks at what has taken the name.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+            // Usually a receiver that shares the directory has saved the same file.
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                Ok(self.place.step(inbox)?.filter(|place| place.is_existing))
+            }
             Err(error) => Err(error.into()),
         }
     }
@@ -156,12 +174,18 @@ mod tests {
             let (content, drafts) = (FileContent::of(bytes), &self.inbox.drafts);
             let draft = drafts.resume(&content, Ordinary);
             let draft = draft.unwrap_or_else(|| drafts.create(&content, Ordinary).unwrap());
-            Download::new(self.inbox.local_path(&[b"f"]), content, draft).unwrap()
+            Download::resume(self.inbox.local_path(&[b"f"]), content, draft).unwrap()
         }
 
         /// Returns the blocks that are missing when all work is done.
         fn work(&self, download: &mut Download) -> Result<Vec<u64>, DownloadError> {
-            while download.has_work() && download.step(&self.inbox)?.is_none() {}
+            while download.has_work() {
+                if let Some(place) = download.step(&self.inbox)?
+                    && (place.is_existing || download.publish(place, &self.inbox)?.is_some())
+                {
+                    break;
+                }
+            }
             Ok(download.missing().flatten().collect())
         }
 

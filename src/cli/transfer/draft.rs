@@ -3,6 +3,7 @@
 
 use std::{
     cmp::Reverse,
+    ffi::OsStr,
     fs::{self, File, Metadata, TryLockError},
     io,
     path::{Path, PathBuf},
@@ -13,19 +14,23 @@ use emnetchain_common::{
     base::clock,
     platform::{
         disk,
-        files::{has_one_name, leads_to, mode_and_owner, open_regular, rename_new, sync_dir},
+        files::{has_one_name, leads_to, mode_and_owner, open_regular, rename_new},
         private::for_owner_only,
-        sync::sync_all,
     },
 };
 
-use super::{access::EntryAccess, content::FileContent};
+use super::{access::EntryAccess, content::FileContent, saving::BATCH_ENTRIES_MAX};
 
 const PREFIX: &str = ".emnetchain-";
 const SUFFIX: &str = ".part";
 
-/// The most drafts that are kept while no transfer uses them.
-const IDLE_DRAFTS_MAX: usize = 16;
+/// The most drafts that are kept while no transfer uses them. A receiver that is killed leaves up
+/// to a batch of them, which must not displace the drafts of other transfers.
+const IDLE_DRAFTS_MAX: usize = 2 * BATCH_ENTRIES_MAX;
+
+/// The hex digits in the name of a draft that a later transfer finds, and of one that it does not.
+const DIGEST_DIGITS: usize = 32;
+const RANDOM_DIGITS: usize = 16;
 
 /// How long after its last write a draft is kept.
 const IDLE_SECONDS_MAX: u64 = 7 * 24 * 3600;
@@ -37,6 +42,7 @@ pub(super) struct DraftFile {
     path: PathBuf,
     /// Whether a later transfer would find it.
     is_findable: bool,
+    /// Whether its name stays, or is gone already.
     is_kept: bool,
 }
 
@@ -56,18 +62,18 @@ impl DraftFile {
         self.is_kept
     }
 
-    /// Gives the file its final name, durably.
+    /// Gives the file its final name. Its data must have been synced.
     ///
     /// # Errors
     /// [`io::ErrorKind::AlreadyExists`] if anything has that name, even a dangling symbolic link.
-    pub(super) fn publish(&self, target: &Path) -> io::Result<()> {
-        sync_all(&self.file)?;
-        if !rename_new(&self.path, target)? && fs::hard_link(&self.path, target).is_err() {
+    pub(super) fn publish(&mut self, target: &Path) -> io::Result<()> {
+        self.is_kept = rename_new(&self.path, target)?;
+        if !self.is_kept && fs::hard_link(&self.path, target).is_err() {
             // The file system has no links either. Reserve the name, and replace the reservation.
             File::create_new(target)?;
             fs::rename(&self.path, target).inspect_err(|_| _ = fs::remove_file(target))?;
         }
-        target.parent().map_or(Ok(()), sync_dir)
+        Ok(())
     }
 }
 
@@ -85,14 +91,19 @@ struct IdleDraft {
     path: PathBuf,
     written_at: u64,
     bytes: u64,
+    /// Whether it is certain that nobody will use it again.
+    is_useless: bool,
 }
 
 impl IdleDraft {
     fn inspect(path: PathBuf) -> Option<Self> {
-        let file = open_if_idle(&path)?;
+        let (file, is_locked) = open_if_idle(&path)?;
         let written_at = file.metadata().ok()?.modified().ok()?.duration_since(UNIX_EPOCH);
         let written_at = written_at.unwrap_or_default().as_secs();
-        Some(Self { path, written_at, bytes: disk::allocated(&file).ok()? })
+        let is_findable = path.file_name().and_then(draft_digits) == Some(DIGEST_DIGITS);
+        // Without locks, every draft looks idle.
+        let is_useless = !is_findable && is_locked;
+        Some(Self { path, written_at, bytes: disk::allocated(&file).ok()?, is_useless })
     }
 
     fn remove(&self) -> bool {
@@ -100,9 +111,11 @@ impl IdleDraft {
     }
 }
 
-fn open_if_idle(path: &Path) -> Option<File> {
+/// Returns the file, and whether it could be locked.
+fn open_if_idle(path: &Path) -> Option<(File, bool)> {
     let file = open_regular(path, File::options().read(true).write(true)).ok()?;
-    (!matches!(file.try_lock(), Err(TryLockError::WouldBlock))).then_some(file)
+    let locked = file.try_lock();
+    (!matches!(locked, Err(TryLockError::WouldBlock))).then_some((file, locked.is_ok()))
 }
 
 /// The drafts in a receiver's directory.
@@ -125,11 +138,15 @@ impl DraftStore {
 
     /// Creates a draft that no transfer will look for, with this text in its name.
     pub(super) fn create_random(&self, text: &str, access: EntryAccess) -> io::Result<DraftFile> {
-        let name = format!("{PREFIX}{:016x}{text}{SUFFIX}", getrandom::u64()?);
-        let draft = DraftFile::create(self.dir.join(name), access, false)?;
-        // Only keeps others from expiring it.
-        let _ = draft.file.try_lock();
-        Ok(draft)
+        loop {
+            let name = format!("{PREFIX}{:0RANDOM_DIGITS$x}{text}{SUFFIX}", getrandom::u64()?);
+            let draft = DraftFile::create(self.dir.join(name), access, false)?;
+            // Another receiver may have found it before it was locked, and deletes it then.
+            let is_taken = matches!(draft.file.try_lock(), Err(TryLockError::WouldBlock));
+            if !is_taken && draft.path.try_exists()? {
+                return Ok(draft);
+            }
+        }
     }
 
     pub(super) fn create(
@@ -160,54 +177,56 @@ impl DraftStore {
     /// another user may have open.
     fn path(&self, content: &FileContent, access: EntryAccess) -> PathBuf {
         let half = match access {
-            EntryAccess::Ordinary => 0..32,
-            EntryAccess::Private => 32..64,
+            EntryAccess::Ordinary => 0..DIGEST_DIGITS,
+            EntryAccess::Private => DIGEST_DIGITS..2 * DIGEST_DIGITS,
         };
         self.dir.join(format!("{PREFIX}{}{SUFFIX}", &content.hex_digest()[half]))
     }
 
-    /// Deletes the idle drafts that are too old or too many.
+    /// Deletes the idle drafts that are useless, too old or too many.
     pub(super) fn expire(&self) {
         let now = clock::unix_seconds();
         for (newer, draft) in self.idle().iter().enumerate() {
-            if newer >= IDLE_DRAFTS_MAX || now.saturating_sub(draft.written_at) > IDLE_SECONDS_MAX {
+            let is_old = now.saturating_sub(draft.written_at) > IDLE_SECONDS_MAX;
+            if draft.is_useless || is_old || newer >= IDLE_DRAFTS_MAX {
                 draft.remove();
             }
         }
     }
 
-    /// Returns whether this many bytes are free. Deletes idle drafts, oldest first, if that helps.
-    pub(super) fn make_room(&self, bytes: u64) -> bool {
+    /// Returns the free bytes, if at least this many are. Deletes idle drafts, oldest first, if that
+    /// helps.
+    pub(super) fn make_room(&self, bytes: u64) -> Option<u64> {
         // If the free space is unknown, a full disk still fails the write.
-        let Ok(disk) = disk::size(&self.dir) else { return true };
-        let mut lacking = bytes.saturating_sub(disk.free);
-        let mut idle = if lacking > 0 { self.idle() } else { Vec::new() };
-        if lacking > idle.iter().map(|it| it.bytes).sum() {
-            return false;
+        let mut free = disk::size(&self.dir).map_or(u64::MAX, |disk| disk.free);
+        let mut idle = if free < bytes { self.idle() } else { Vec::new() };
+        if bytes.saturating_sub(free) > idle.iter().map(|it| it.bytes).sum() {
+            return None;
         }
-        while lacking > 0
-            && let Some(draft) = idle.pop()
-        {
+        while free < bytes {
+            let draft = idle.pop()?;
             if draft.remove() {
-                lacking = lacking.saturating_sub(draft.bytes);
+                free += draft.bytes;
             }
         }
-        lacking == 0
+        Some(free)
     }
 
     /// Returns the idle drafts, newest first.
     fn idle(&self) -> Vec<IdleDraft> {
         let entries = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let drafts = entries.filter(|it| it.file_name().to_str().is_some_and(is_draft_name));
+        let drafts = entries.filter(|it| draft_digits(&it.file_name()).is_some());
         let mut idle: Vec<_> = drafts.filter_map(|it| IdleDraft::inspect(it.path())).collect();
         idle.sort_by_key(|it| Reverse(it.written_at));
         idle
     }
 }
 
-fn is_draft_name(name: &str) -> bool {
-    let id = name.strip_circumfix(PREFIX, SUFFIX);
-    id.is_some_and(|id| matches!(id.len(), 16 | 32) && id.bytes().all(|it| it.is_ascii_hexdigit()))
+/// Returns the number of digits in a name, if it is that of a draft.
+fn draft_digits(name: &OsStr) -> Option<usize> {
+    let id = name.to_str()?.strip_circumfix(PREFIX, SUFFIX)?;
+    let is_hex = id.bytes().all(|it| it.is_ascii_hexdigit());
+    (is_hex && matches!(id.len(), RANDOM_DIGITS | DIGEST_DIGITS)).then_some(id.len())
 }
 
 fn owner(about: &Metadata) -> Option<u32> {
@@ -223,8 +242,12 @@ mod tests {
         *,
     };
 
-    fn aged(store: &DraftStore, number: u8, seconds: u64) -> DraftFile {
-        let draft = store.create(&FileContent::of(&[number]), Ordinary).unwrap();
+    fn numbered(number: usize) -> FileContent {
+        FileContent::of(&number.to_be_bytes())
+    }
+
+    fn aged(store: &DraftStore, number: usize, seconds: u64) -> DraftFile {
+        let draft = store.create(&numbered(number), Ordinary).unwrap();
         let time = UNIX_EPOCH + Duration::from_secs(clock::unix_seconds() - seconds);
         draft.file.set_modified(time).unwrap();
         draft
@@ -234,18 +257,29 @@ mod tests {
     fn idle_drafts_expire_by_age_and_number() {
         let dir = tempfile::tempdir().unwrap();
         let store = DraftStore::open(dir.path()).unwrap();
-        let exists = |number: u8| store.path(&FileContent::of(&[number]), Ordinary).exists();
-        let _in_use = aged(&store, 100, 2 * IDLE_SECONDS_MAX);
-        assert!(aged(&store, 101, IDLE_SECONDS_MAX + 60).keep());
-        assert!(aged(&store, 102, IDLE_SECONDS_MAX - 60).keep());
+        let exists = |number| store.path(&numbered(number), Ordinary).exists();
+        let _in_use = aged(&store, 1000, 2 * IDLE_SECONDS_MAX);
+        assert!(aged(&store, 1001, IDLE_SECONDS_MAX + 60).keep());
+        assert!(aged(&store, 1002, IDLE_SECONDS_MAX - 60).keep());
         store.expire();
-        assert_eq!([100, 101, 102].map(exists), [true, false, true]);
+        assert_eq!([1000, 1001, 1002].map(exists), [true, false, true]);
 
-        (0..16).for_each(|number| assert!(aged(&store, number, 0).keep()));
+        (0..IDLE_DRAFTS_MAX).for_each(|number| assert!(aged(&store, number, 0).keep()));
         // A file that cannot fit costs no draft.
-        assert!(!store.make_room(u64::MAX) && exists(102));
+        assert!(store.make_room(u64::MAX).is_none() && exists(1002));
         store.expire();
-        assert!((0..16).all(exists) && exists(100) && !exists(102));
+        assert!((0..IDLE_DRAFTS_MAX).all(exists) && exists(1000) && !exists(1002));
+    }
+
+    #[test]
+    fn a_draft_that_no_transfer_would_find_expires_unless_it_is_in_use() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = DraftStore::open(dir.path()).unwrap();
+        let (in_use, left) =
+            (store.create_random("", Ordinary), ".emnetchain-0123456789abcdef.part");
+        fs::write(dir.path().join(left), "x").unwrap();
+        store.expire();
+        assert!(in_use.unwrap().path.exists() && !dir.path().join(left).exists());
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub(super) fn gather(
 ) -> Result<Gathered, Failure> {
     let private = entries.iter().map(|it| it.access).collect();
     let (found, bar) = (Gathered { private, ..Gathered::default() }, screen.bar("hashing", 0));
-    let mut reader = SourceReader { found, spooled: 0, bar };
+    let mut reader = SourceReader { found, spooled: 0, bar, buffer: vec![0; BLOCK_BYTES] };
     for SourceEntry { path, name, depth, kind, .. } in entries {
         let is_named = depth == 0;
         let read = match kind {
@@ -71,6 +71,7 @@ struct SourceReader {
     found: Gathered,
     spooled: u64,
     bar: ProgressBar,
+    buffer: Vec<u8>,
 }
 
 impl SourceReader {
@@ -85,7 +86,8 @@ impl SourceReader {
         // The files of /proc claim to be empty, and those of /sys to be larger than they are.
         if about.is_file() && about.len() > 0 {
             self.bar.inc_length(about.len());
-            let content = hash(path, (&file).take(about.len()), &self.bar, |_| Ok(()))?;
+            let whole = (&file).take(about.len());
+            let content = hash(path, whole, &mut self.buffer, &self.bar, |_| Ok(()))?;
             if content.size == about.len() {
                 self.found.latest = Some((self.found.entries.len(), file));
                 return Ok((content, EntryOrigin::Path { path: path.to_owned(), is_named }));
@@ -105,7 +107,7 @@ impl SourceReader {
             Some(file) => file.write_all(bytes),
             None => spool.insert(tempfile::tempfile()?).write_all(bytes),
         };
-        let content = hash(path, stream, bar, |bytes| {
+        let content = hash(path, stream, &mut self.buffer, bar, |bytes| {
             bar.inc_length(bytes.len() as u64);
             store(bytes).map_err(|error| {
                 let dir = std::env::temp_dir();
@@ -122,12 +124,13 @@ impl SourceReader {
 fn hash(
     path: &Path,
     mut reader: impl Read,
+    buffer: &mut [u8],
     bar: &ProgressBar,
     mut store: impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<FileContent, Failure> {
-    let (mut hasher, mut size, mut buffer) = (Context::new(&SHA256), 0, vec![0; BLOCK_BYTES]);
+    let (mut hasher, mut size) = (Context::new(&SHA256), 0);
     loop {
-        match reader.read(&mut buffer) {
+        match reader.read(buffer) {
             Ok(0) => return Ok(FileContent::hashed(size, hasher)),
             Ok(count) => {
                 store(&buffer[..count])?;

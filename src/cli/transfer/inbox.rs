@@ -70,7 +70,11 @@ impl InboxDir {
     fn open_on(dir: &Path, keeps_both: bool, is_windows: bool) -> io::Result<Self> {
         // An empty path joins like the current directory, but cannot be listed.
         let dir = std::path::absolute(dir)?;
+        let missing = dir.ancestors().take_while(|it| !it.exists()).count();
         fs::create_dir_all(&dir)?;
+        // A drop box, which cannot be read, cannot be synced either.
+        let parents = dir.ancestors().skip(1).take(missing);
+        parents.filter(|it| it.read_dir().is_ok()).try_for_each(sync_dir)?;
         let drafts = DraftStore::open(&dir)?;
         // On other systems the file system decides: Linux may write to FAT or to a Windows share.
         let is_lenient =
@@ -90,23 +94,38 @@ impl InboxDir {
         InboxPath { folders, name: last(name, self.rules) }
     }
 
-    /// Creates the folder of a sender's path, unless it is there.
+    /// Creates the folder of a sender's path, unless it is there, and returns its full path.
     pub(super) fn create_folder(
         &self,
         names: &[&[u8]],
         access: EntryAccess,
-    ) -> Result<(), DownloadError> {
+    ) -> Result<PathBuf, DownloadError> {
         let full = self.resolve(&self.local_path_with(names, safe_folder_name))?;
         let created = match access {
             EntryAccess::Ordinary => fs::create_dir(&full),
             EntryAccess::Private => create_private_dir(&full),
         };
         match created {
-            Ok(()) => full.parent().map_or(Ok(()), sync_dir)?,
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            Ok(()) => {}
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => check_folder(&full)?,
             Err(error) => return Err(error.into()),
         }
-        check_folder(&full)
+        Ok(full)
+    }
+
+    /// Returns the folder that holds a path. Unlike [`Self::resolve`], it checks nothing.
+    pub(super) fn folder_of(&self, path: &InboxPath) -> PathBuf {
+        let mut full = self.dir.clone();
+        full.extend(&path.folders);
+        full
+    }
+
+    /// Returns whether nothing has this name. The path may lead through a link, so it must be
+    /// resolved before it is used.
+    fn is_free(&self, path: &InboxPath) -> bool {
+        path.folders.iter().chain([&path.name]).all(|name| check_component(name).is_ok())
+            && fs::symlink_metadata(self.folder_of(path).join(&path.name))
+                .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     /// Returns the full path, having checked that no link leads to it.
@@ -163,6 +182,9 @@ impl PlaceSearch {
 
     pub(super) fn step(&mut self, inbox: &InboxDir) -> Result<Option<FilePlace>, DownloadError> {
         if self.existing.is_none() {
+            if inbox.is_free(&self.path) {
+                return Ok(Some(FilePlace { path: self.path.clone(), is_existing: false }));
+            }
             let full = inbox.resolve(&self.path)?;
             match fs::symlink_metadata(&full) {
                 Ok(found) if found.is_file() && found.len() == self.content.size => {
@@ -170,9 +192,8 @@ impl PlaceSearch {
                     self.existing = Some((file, ContentCheck::new(self.content)));
                 }
                 Ok(_) => {}
-                Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    return Ok(Some(FilePlace { path: self.path.clone(), is_existing: false }));
-                }
+                // It has just been deleted, so the next step finds the name free.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
                 Err(error) => return Err(error.into()),
             }
         }

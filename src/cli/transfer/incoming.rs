@@ -7,13 +7,14 @@ use emnetchain_common::{base::clock, platform::console::Exit};
 use indicatif::ProgressBar;
 
 use super::{
-    batch::{EntryOutcome, FileBatch},
+    batch::FileBatch,
     blocks::{BlockSet, block_count, bytes_in},
     content::FileContent,
-    inbox::{DownloadError, InboxDir},
+    inbox::{DownloadError, FilePlace, InboxDir},
     list::{ENTRIES_MAX, FileList, LIST_BYTES_MAX, ListEntry, ListError},
     message::{OfferDetails, REQUEST_RANGES_MAX, ReceiverState, TransferOffer},
     name::check_name,
+    saving::EntryOutcome,
     screen::{
         TransferScreen, describe_file, describe_offer, describe_proof, label, show_progress,
         shown_path,
@@ -72,13 +73,13 @@ impl IncomingTransfer {
             Err(error) => this.refuse(None, &error, at),
         }
         // A file that is refused at once is not announced.
-        let outcome = this.batch().and_then(|batch| batch.step(&at.inbox, reserved));
-        if !this.is_settled() && !matches!(outcome, Some((_, Err(_)))) {
+        let outcomes = this.batch().map_or_default(|batch| batch.step(&at.inbox, reserved));
+        if !this.is_settled() && outcomes.iter().all(|(_, outcome)| outcome.is_ok()) {
             let (label, proof) = (label(&this.offer), describe_proof(sender_key));
             at.screen.say(&format!("receiving {label} from {}, {proof}", this.sender));
             this.bar = Some(at.screen.bar(&label, this.offer.bytes()));
         }
-        this.record(outcome, at);
+        this.record(outcomes, at);
         this
     }
 
@@ -135,8 +136,8 @@ impl IncomingTransfer {
                 }
             }
             IncomingStage::Saving(batch) => {
-                let outcome = batch.write(&at.inbox, index, block);
-                self.record(outcome, at);
+                let outcomes = batch.write(&at.inbox, index, block);
+                self.record(outcomes, at);
             }
             IncomingStage::Settled => return false,
         }
@@ -147,30 +148,38 @@ impl IncomingTransfer {
     pub(super) fn work(&mut self, at: &Reception, reserved: u64) {
         let end = clock::now() + WORK_SLICE;
         while let Some(batch) = self.batch().filter(|it| it.has_work()) {
-            let outcome = batch.step(&at.inbox, reserved);
-            self.record(outcome, at);
+            let outcomes = batch.step(&at.inbox, reserved);
+            self.record(outcomes, at);
             if clock::now() >= end {
                 break;
             }
         }
     }
 
-    /// Prints an outcome, and shows the progress.
-    fn record(&mut self, outcome: Option<EntryOutcome>, at: &Reception) {
-        if let Some((entry, outcome)) = outcome
-            && let Some(FileBatch { list, .. }) = self.batch()
-        {
-            let (offered, content) = (shown_path(&list.path(entry)), list.content(entry));
+    /// Saves the files that have arrived, without waiting for more to share their sync.
+    pub(super) fn save(&mut self, at: &Reception) {
+        let outcomes = self.batch().map_or_default(|batch| batch.save(&at.inbox));
+        self.record(outcomes, at);
+    }
+
+    /// Prints outcomes, and shows the progress.
+    fn record(&mut self, outcomes: Vec<EntryOutcome>, at: &Reception) {
+        let Some(FileBatch { list, .. }) = self.batch() else { return };
+        let (mut lines, mut refused) = (Vec::new(), Vec::new());
+        for (entry, outcome) in outcomes {
             match outcome {
-                Ok(place) => {
-                    let verb = if place.is_existing { "already have" } else { "saved" };
-                    let path = place.path.to_string();
-                    let file = describe_file(&path, &content.expect("only files have a place"));
-                    let note = (path != offered).then(|| format!(", sent as {offered}"));
-                    at.screen.say(&format!("{verb} {file}{}", note.unwrap_or_default()));
-                }
-                Err(error) => self.refuse(Some(offered), &error, at),
+                Ok(place) => lines.push(describe_saved(list, entry, &place)),
+                Err(error) => refused.push((shown_path(&list.path(entry)), error)),
             }
+        }
+        if !lines.is_empty() {
+            at.screen.say(&lines.join("\n"));
+        }
+        let is_disk_full = refused.iter().any(|(_, error)| error.is_lack_of_space());
+        refused.into_iter().for_each(|(path, error)| self.refuse(Some(path), &error, at));
+        if is_disk_full {
+            self.save(at);
+            self.settle(at);
         }
         let IncomingStage::Saving(batch) = &self.stage else { return };
         if batch.is_done() {
@@ -197,7 +206,7 @@ impl IncomingTransfer {
         if matches!(error, DownloadError::NoSpace | DownloadError::Disk(_)) {
             refusal.exit = Exit::Disk;
         }
-        if path.is_none() || error.is_lack_of_space() {
+        if path.is_none() {
             self.settle(at);
         }
     }
@@ -214,6 +223,7 @@ impl IncomingTransfer {
 
     /// Returns the exit code for `--once`. The cause is printed if files are missing.
     pub(super) fn close(mut self, cause: &str, at: &Reception) -> Exit {
+        self.save(at);
         if self.is_settled() {
             return self.refusal.map_or(at.screen.success(), |it| it.exit);
         }
@@ -225,6 +235,14 @@ impl IncomingTransfer {
         });
         self.refusal.map_or(Exit::Unavailable, |it| it.exit)
     }
+}
+
+fn describe_saved(list: &FileList, entry: usize, place: &FilePlace) -> String {
+    let verb = if place.is_existing { "already have" } else { "saved" };
+    let (path, offered) = (place.path.to_string(), shown_path(&list.path(entry)));
+    let file = describe_file(&path, &list.content(entry).expect("only files have a place"));
+    let note = (path != offered).then(|| format!(", sent as {offered}"));
+    format!("{verb} {file}{}", note.unwrap_or_default())
 }
 
 fn first_stage(

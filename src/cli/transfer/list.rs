@@ -162,6 +162,11 @@ impl FileList {
         self.entries[entry].entry.content
     }
 
+    /// Returns the folder that holds an entry, unless that is the receiver's directory.
+    pub(super) fn parent(&self, entry: usize) -> Option<usize> {
+        self.entries[entry].parent
+    }
+
     /// Returns the names of the folders above an entry, and then its own.
     pub(super) fn path(&self, entry: usize) -> Vec<&[u8]> {
         let upwards = std::iter::successors(Some(entry), |it| self.entries[*it].parent);

@@ -10,7 +10,8 @@
 //! - `send` lists its arguments (`walk`), reads them (`gather`), serves them as blocks (`source`),
 //!   and follows its receivers (`upload`).
 //! - `receive` follows its senders. An offer (`incoming`) has files (`batch`), each of which
-//!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox`.
+//!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox` once it is
+//!   synced (`saving`).
 
 mod access;
 mod batch;
@@ -26,6 +27,7 @@ mod message;
 mod name;
 pub(super) mod receive;
 mod room;
+mod saving;
 mod screen;
 pub(super) mod send;
 mod source;

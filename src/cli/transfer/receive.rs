@@ -164,6 +164,7 @@ impl FileReceiver<'_> {
                 _ = heartbeats.tick() => {
                     for transfer in &mut self.transfers {
                         transfer.senders.values_mut().for_each(|it| it.silent_ticks += 1);
+                        transfer.incoming.save(&self.reception);
                         self.reporter.report_to_all(transfer);
                     }
                 }

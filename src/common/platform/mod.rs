@@ -18,6 +18,7 @@
 //! | [`signals`]: reload without a restart | SIGHUP | SIGHUP | none |
 //! | [`stdio`]: a closed standard input or output is an error | yes | yes | not noticed |
 //! | [`sync`]: the drive's cache is flushed | yes | if the file system can | yes |
+//! | [`sync_batch`]: many files share one sync | on most local file systems | no | no |
 
 #[cfg(feature = "server")]
 pub mod console;
@@ -47,6 +48,8 @@ pub mod sockets;
 pub mod stdio;
 pub mod suspend;
 pub mod sync;
+#[cfg(feature = "server")]
+pub mod sync_batch;
 pub mod text;
 pub mod tls_provider;
 pub mod trust;

@@ -1,6 +1,8 @@
 //! `EMNetChain send` and `receive` on loopback: outcomes, errors, and a peer that breaks the rules.
 
+mod durability;
 mod privacy;
+mod waits;
 
 use std::{
     ffi::OsStr,
