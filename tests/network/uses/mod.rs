@@ -3,6 +3,7 @@
 mod crowd;
 mod figures;
 mod host;
+mod tar;
 mod transfer;
 mod vpn;
 
