@@ -31,6 +31,8 @@ fn a_newcomer_gets_an_offer_at_once() {
     assert_is_quick(|scene| {
         let (_sender, mut first) = (scene.start("send abc --receivers 2"), scene.peer());
         next_message(&mut first);
+        // A node may also get a message that is slightly older than itself.
+        std::thread::sleep(AT_ONCE / 2);
         let (joined_at, mut second) = (clock::now(), scene.peer());
         next_message(&mut second);
         clock::now() - joined_at
