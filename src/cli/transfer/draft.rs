@@ -194,8 +194,8 @@ impl DraftStore {
         }
     }
 
-    /// Returns the free bytes, if at least this many are. Deletes idle drafts, oldest first, if that
-    /// helps.
+    /// Returns the free bytes, if at least this many are. Deletes idle drafts, oldest first, if
+    /// that helps.
     pub(super) fn make_room(&self, bytes: u64) -> Option<u64> {
         // If the free space is unknown, a full disk still fails the write.
         let mut free = disk::size(&self.dir).map_or(u64::MAX, |disk| disk.free);

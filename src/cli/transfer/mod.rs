@@ -10,8 +10,8 @@
 //! - `send` lists its arguments (`walk`), reads them (`gather`), serves them as blocks (`source`),
 //!   and follows its receivers (`upload`).
 //! - `receive` follows its senders. An offer (`incoming`) has files (`batch`), each of which
-//!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox` once it is
-//!   synced (`saving`).
+//!   arrives (`download`) under a temporary name (`draft`), and gets its place in `inbox` once it
+//!   is synced (`saving`).
 
 mod access;
 mod batch;
