@@ -19,14 +19,13 @@ use emnetchain_common::{
     },
 };
 
-use super::{access::EntryAccess, content::FileContent, saving::BATCH_ENTRIES_MAX};
+use super::{access::EntryAccess, content::FileContent};
 
 const PREFIX: &str = ".emnetchain-";
 const SUFFIX: &str = ".part";
 
-/// The most drafts that are kept while no transfer uses them. A receiver that is killed leaves up
-/// to a batch of them, which must not displace the drafts of other transfers.
-const IDLE_DRAFTS_MAX: usize = 2 * BATCH_ENTRIES_MAX;
+/// The most drafts that are kept while no transfer uses them.
+pub(super) const IDLE_DRAFTS_MAX: usize = 512;
 
 /// The hex digits in the name of a draft that a later transfer finds, and of one that it does not.
 const DIGEST_DIGITS: usize = 32;

@@ -18,11 +18,13 @@ use emnetchain_common::platform::{
 
 use super::{
     download::{Download, SYNC_BLOCKS},
+    draft::IDLE_DRAFTS_MAX,
     inbox::{DownloadError, FilePlace, InboxDir},
 };
 
-/// The most entries in a batch.
-pub(super) const BATCH_ENTRIES_MAX: usize = 256;
+/// The most entries in a batch. A receiver that is killed leaves this many drafts, which must not
+/// displace those of other transfers.
+const BATCH_ENTRIES_MAX: usize = IDLE_DRAFTS_MAX / 2;
 
 /// Each draft stays open for its lock. A batch gets this fraction of the process's descriptors, so
 /// that the batches of four transfers leave half of them free.
