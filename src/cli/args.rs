@@ -284,7 +284,7 @@ pub(super) struct DoctorArgs {
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ChainCommand {
-    /// List the rooms, largest first
+    /// List the rooms with their members and seats, largest first, and the pools
     #[command(args = flags::client())]
     List(ChainListArgs),
     /// List the clients of a room and their links, oldest first

@@ -23,7 +23,7 @@ use super::{
     endpoint::AdminEndpoint,
     failure::{Failure, confirm},
     replace,
-    table::{OrDash as _, counted, table},
+    table::{OrDash as _, counted, occupants, table},
 };
 
 pub(super) fn run(command: ClusterCommand, sources: &Sources) -> Result<(), Failure> {
@@ -155,7 +155,7 @@ fn summary(status: &Status) -> String {
             format!(
                 "{} with {}, {}, {} broken, {} cut off",
                 chains.count,
-                counted(chains.clients, "client"),
+                occupants(chains.members, chains.plain_clients),
                 counted(chains.links, "link"),
                 chains.broken_links,
                 chains.cut_off

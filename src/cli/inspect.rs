@@ -12,8 +12,8 @@ use emnetchain_common::{
     platform::console::try_say,
 };
 use emnetchain_service::ops::api::{
-    ChainList, ChainReport, Client, Explanation, JoinPolicyReport, RoomReport, Side,
-    TransportReport, seats_of,
+    Chain, ChainList, ChainReport, Client, Explanation, JoinPolicyReport, PoolReport, RoomReport,
+    Side, TransportReport, seats_of,
 };
 use serde::de::DeserializeOwned;
 
@@ -21,13 +21,13 @@ use super::{
     admin_client::AdminClient,
     args::{ChainListArgs, ChainShowArgs, FormatArgs},
     failure::Failure,
-    table::{OrDash as _, counted, table},
+    table::{OrDash as _, counted, occupants, table},
 };
 
 pub(super) fn list_chains(client: &AdminClient, args: &ChainListArgs) -> Result<(), Failure> {
     let order = if args.broken { "broken" } else { "size" };
     let query = [("order", Some(order.to_owned())), ("limit", args.limit.map(|n| n.to_string()))];
-    query_and_print(client, "chains", &query, &args.format, format_list)
+    query_and_print(client, "chains", &query, &args.format, |list| format_list(list, args.broken))
 }
 
 pub(super) fn show_chain(client: &AdminClient, args: ChainShowArgs) -> Result<(), Failure> {
@@ -55,7 +55,7 @@ fn query_and_print<T: DeserializeOwned>(
     route: &str,
     query: &[(&str, Option<String>)],
     format: &FormatArgs,
-    to_text: fn(&T) -> String,
+    to_text: impl Fn(&T) -> String,
 ) -> Result<(), Failure> {
     let query = serde_urlencoded::to_string(query).map_err(Failure::usage)?;
     let response = client.get(&format!("/api/v1/{route}?{query}"))?;
@@ -65,20 +65,24 @@ fn query_and_print<T: DeserializeOwned>(
     Ok(try_say(&text)?)
 }
 
-fn format_list(list: &ChainList) -> String {
-    let rows = list.chains.iter().map(|chain| {
-        let totals = &chain.totals;
-        [
-            display_name(&chain.name),
-            totals.clients.to_string(),
-            totals.cut_off.to_string(),
-            totals.links.to_string(),
-            totals.broken_links.to_string(),
-        ]
-    });
-    let mut text = table(["ROOM", "CLIENTS", "CUT OFF", "LINKS", "BROKEN"], rows.collect());
+fn format_list(list: &ChainList, is_only_broken: bool) -> String {
+    let mut text = room_table(&list.chains);
     if list.more {
-        let _ = writeln!(text, "\n{} rooms in all; --limit N shows more", list.total);
+        let all = match is_only_broken {
+            true => counted(list.broken, "broken room"),
+            false => counted(list.total, "room"),
+        };
+        let _ = writeln!(text, "\n{all} in all; --limit N shows more");
+    }
+    if !list.pools.is_empty() {
+        let rows = list.pools.iter().map(|PoolReport { name, seats, rooms, members }| {
+            [plain(name), members.to_string(), rooms.to_string(), seats.to_string()]
+        });
+        let head = ["POOL", "MEMBERS", "ROOMS", "SEATS IN EACH"];
+        let _ = write!(text, "\n{}", table(head, rows.collect()));
+    }
+    if list.more_pools {
+        text += "\nthere are more pools; --limit N shows more\n";
     }
     let rows = list.terms.iter().map(
         |JoinPolicyReport { policy: terms, require_encryption, strict, .. }| {
@@ -105,6 +109,25 @@ fn format_list(list: &ChainList) -> String {
         text.push_str(&table(head, rows));
     }
     text
+}
+
+/// The columns of seats and of plain JSON clients appear only if a room has any.
+fn room_table(rooms: &[Chain]) -> String {
+    let has_seats = rooms.iter().any(|room| room.seats.is_some());
+    let has_plain = rooms.iter().any(|room| room.totals.plain_clients > 0);
+    let rows = rooms.iter().map(|Chain { name, totals, seats, .. }| {
+        [
+            display_name(name),
+            totals.members.to_string(),
+            if has_seats { seats.or_dash() } else { String::new() },
+            if has_plain { totals.plain_clients.to_string() } else { String::new() },
+            totals.links.to_string(),
+            totals.broken_links.to_string(),
+        ]
+    });
+    let seats = if has_seats { "SEATS" } else { "" };
+    let plain_clients = if has_plain { "PLAIN JSON" } else { "" };
+    table(["ROOM", "MEMBERS", seats, plain_clients, "LINKS", "BROKEN"], rows.collect())
 }
 
 fn format_chain(report: &ChainReport) -> String {
@@ -150,7 +173,7 @@ fn summary(report @ ChainReport { window: shown, host, .. }: &ChainReport) -> St
     let mut text = format!(
         "room {}: {}, {}, {} broken",
         display_name(&shown.name),
-        counted(totals.clients, "client"),
+        occupants(totals.members, totals.plain_clients),
         counted(totals.links, "link"),
         totals.broken_links
     );
@@ -186,7 +209,10 @@ fn client_table(report: &ChainReport) -> String {
         let is_newest = Some(serial) == shown.last || shown.tips.contains(&serial);
         let link = match matches!(client.head_side, Side::Linked { .. }) {
             true => describe_transport(transport),
-            false => describe_gap(client, shown.window.get(index + 1), is_newest),
+            false => {
+                let is_broken = shown.gaps.contains(&serial) || shown.more_gaps;
+                describe_gap(client, shown.window.get(index + 1), is_newest, is_broken)
+            }
         };
         [
             format!("n{serial}{}", if Some(serial) == shown.found { "*" } else { "" }),
@@ -219,7 +245,12 @@ fn roles(Client { serial, account, .. }: &Client, report: &ChainReport) -> Strin
 }
 
 /// Says why a client has no link to a successor.
-fn describe_gap(client: &Client, next: Option<&Client>, is_newest: bool) -> String {
+fn describe_gap(
+    client: &Client,
+    next: Option<&Client>,
+    is_newest: bool,
+    is_broken: bool,
+) -> String {
     let head = &client.head_side;
     let state = |side: &Side| match side {
         Side::Asking(ask) => format!(
@@ -247,7 +278,8 @@ fn describe_gap(client: &Client, next: Option<&Client>, is_newest: bool) -> Stri
         (_, true) => format!("none (the newest); {}", state(head)),
         (_, false) => {
             let next = next.map(|next| format!("; next tail: {}", state(&next.tail_side)));
-            format!("BROKEN: {}{}", state(head), next.unwrap_or_default())
+            let verdict = if is_broken { "BROKEN" } else { "none is due" };
+            format!("{verdict}: {}{}", state(head), next.unwrap_or_default())
         }
     }
 }

@@ -24,6 +24,16 @@ pub(super) fn counted(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
+/// Returns who is in a room, or in all rooms, as in `3 members and 1 plain JSON client`.
+pub(super) fn occupants(members: u64, plain_clients: u64) -> String {
+    let plain = counted(plain_clients, "plain JSON client");
+    match (members, plain_clients) {
+        (_, 0) => counted(members, "member"),
+        (0, _) => plain,
+        _ => format!("{} and {plain}", counted(members, "member")),
+    }
+}
+
 /// A cell that may be empty.
 pub(super) trait OrDash {
     /// Returns its text, or a dash.

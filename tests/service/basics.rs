@@ -185,7 +185,7 @@ fn metrics_and_status_match_the_client_activity() {
     let status: Value = serde_json::from_str(&status).unwrap();
     let expected = serde_json::json!({
         "count": 1, "clients": 5, "cut_off": 0, "asks": 2, "links": 3, "broken_links": 1,
-        "repairs_pending": 1
+        "repairs_pending": 1, "members": 0, "plain_clients": 5
     });
     assert_eq!((code, &status["chains"]), (200, &expected));
     assert_eq!(status["version"], env!("CARGO_PKG_VERSION"));

@@ -9,6 +9,7 @@ mod backup;
 mod basics;
 mod cli;
 mod commands;
+mod counts;
 mod doctor;
 mod durability;
 mod huge_files;

@@ -96,8 +96,10 @@ async fn a_host_that_closes_the_default_room_does_not_silence_plain_clients() {
 async fn an_operator_sees_both_kinds_under_one_name() {
     let room = SharedRoom::new().await;
     let service = &room.service;
-    let totals =
-        json!([{"name": "", "clients": 4, "cut_off": 0, "asks": 2, "links": 2, "broken_links": 0}]);
+    let totals = json!([{
+        "name": "", "members": 2, "plain_clients": 2, "clients": 4, "cut_off": 0, "asks": 2,
+        "links": 2, "broken_links": 0,
+    }]);
     for query in ["order=size", "order=name", "order=name&prefix=def"] {
         let list = get(service, &format!("/api/v1/chains?{query}"));
         assert_eq!((&list["chains"], &list["total"]), (&totals, &json!(1)), "{query}");
@@ -106,7 +108,8 @@ async fn an_operator_sees_both_kinds_under_one_name() {
     service.expect_metric("emnetchain_chain_clients{chain=\"default\"}", 4.0);
 
     let page = operate(service, &["room", "show", "default"]);
-    assert!(page.starts_with("room default: 4 clients, 2 links, 0 broken;"), "{page}");
+    let summary = "room default: 2 members and 2 plain JSON clients, 2 links, 0 broken;";
+    assert!(page.starts_with(summary), "{page}");
     let rows = Vec::from_iter(page.lines().filter(|line| line.starts_with('n')));
     let expected = ["host", "guest", &Member(0).head(), &Member(1).head()];
     assert!(

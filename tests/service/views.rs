@@ -63,7 +63,7 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
     everywhere(&|service| {
         let broken = || {
             let page = ask(service, &["chain", "show"]);
-            page.contains("room default: 5 clients, 3 links, 1 broken\n").then_some(page)
+            page.contains("room default: 5 plain JSON clients, 3 links, 1 broken\n").then_some(page)
         };
         let page = eventually("the gap is known", broken);
         let rows = rows(&page, "ID");
@@ -115,7 +115,10 @@ fn every_instance_shows_a_gap_its_cause_and_its_repair() {
             &["It has been cut off from the path of its chain", why, "it expires in"],
         );
         let page = ask(service, &["chain", "show"]);
-        assert_says(&page, &["5 clients, 3 links, 0 broken, 1 cut off", "cut off for", why]);
+        assert_says(
+            &page,
+            &["4 plain JSON clients, 3 links, 0 broken, 1 cut off", "cut off for", why],
+        );
         let shown = read(service, &["chain", "show", "--at", &members[3].head(), "--limit", "1"]);
         assert_eq!(shown["window"][0]["tail_side"]["by"], "repair");
         assert_eq!(shown["window"][0]["serial"], shown["found"]);
@@ -147,14 +150,14 @@ fn views_show_the_details_of_protocol_2_clients() {
     let _third = Client::say(service.chain(), members[2].connect());
     wait_for_clients(&service, 3);
     drop(second);
-    let page = eventually("one is away", || {
-        Some(ask(&service, &["chain", "show"])).filter(|page| page.contains("  disconnected"))
-    });
+    service.expect_metric("emnetchain_members", 1.0);
+    let page = ask(&service, &["chain", "show"]);
     let all = read(&service, &["chain", "show"]);
     let [first, second, third] = [0, 1, 2].map(|at| &all["window"][at]);
     assert_eq!(third.get("account"), None, "a legacy one looks as before");
     let [ada, away, legacy] = [first, second, third].map(|client| format!("n{}", client["serial"]));
-    let summary = format!("room default: 3 clients, 1 link, 0 broken; the host is ada ({ada})\n\n");
+    let counts = "1 member and 1 plain JSON client, 0 links, 0 broken";
+    let summary = format!("room default: {counts}; the host is ada ({ada})\n\n");
     assert!(page.starts_with(&summary) && page.lines().count() == 6, "one table: {page}");
     let rows = rows(&page, "ID");
     assert_eq!(rows[0][..4], [&ada, "ada", "host", "1"], "{page}");
@@ -192,7 +195,7 @@ fn links_are_shown_as_direct_or_relayed_and_encrypted_or_not() {
     wait_for_clients(&service, 1);
     assert_says(
         &ask(&service, &["room", "show"]),
-        &["room default: 1 client, 0 links, 0 broken\n"],
+        &["room default: 1 plain JSON client, 0 links, 0 broken\n"],
     );
     let mut other_legacy = Client::say(service.chain(), members[2].connect());
     other_legacy.object();

@@ -18,7 +18,7 @@ const ROOMS_AT_ONCE: u64 = 100;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Fills an instance to each size, restarts it, and lets all clients expire. Returns whether its
-/// metrics showed the expected numbers of clients and links at every stage.
+/// metrics showed the expected number of abandoned clients at every stage.
 pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
     let directory = TempDir::new().expect("a temporary directory");
     let mut service = start(program, directory.path(), "30d");
@@ -34,7 +34,7 @@ pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
         let figures = [whole(clients as f64), mib(resident), mib(peak_kib(service)), each];
         table.row([state.to_owned(), String::new()].into_iter().chain(figures).collect());
         service.metric("emnetchain_clients") == clients as f64
-            && service.metric("emnetchain_links") == (clients / 2) as f64
+            && service.metric("emnetchain_abandoned_clients") == clients as f64
     };
     let (mut is_right, mut rooms) = (row("idle", &service, 0), 0);
     for size in sizes {
@@ -52,7 +52,7 @@ pub(crate) fn measure(program: &Path, sizes: &[u64]) -> bool {
     is_right &= row("restarted", &service, 2 * rooms);
     service.kill();
     service = start(program, directory.path(), "10s");
-    wait_until(|| service.metric("emnetchain_chains") == 0.0);
+    wait_until(|| service.metric("emnetchain_clients") == 0.0);
     is_right &= row("expired", &service, 0);
     table.print();
     is_right

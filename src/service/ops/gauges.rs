@@ -9,7 +9,7 @@ use crate::{
     base::{ids::InstanceId, limits::CHAIN_LABELS_MAX, log},
     cluster::{Cluster, ClusterStatus},
     platform::disk,
-    registry::{Census, ChainTotals},
+    registry::{Census, RoomCounts},
     storage::ImageProgress,
     telemetry::{
         logging,
@@ -32,7 +32,7 @@ pub(super) fn refresh(
     names_chains: bool,
 ) {
     // One read, so that all gauges describe the same log entry.
-    let (totals, census, policy) = cluster.view().read(|registry| {
+    let (totals, counts, census, policy) = cluster.view().read(|registry| {
         let (rooms, room_bytes) = registry.room_totals();
         metrics.abandoned.set(signed(registry.abandoned_clients()));
         metrics.members_awaited.set(signed(registry.awaited_members()));
@@ -43,13 +43,14 @@ pub(super) fn refresh(
         metrics.offered_rooms.set(signed(registry.offered_rooms()));
         metrics.replaced_nodes.set(signed(registry.replaced_nodes()));
         let census = registry.census(if names_chains { CHAIN_LABELS_MAX } else { 0 });
-        (registry.totals(), census, *registry.policy())
+        (registry.totals(), registry.counts(), census, *registry.policy())
     });
     metrics.clients.set(signed(totals.clients));
-    metrics.chains.set(signed(totals.chains));
+    metrics.members.set(signed(counts.sum.members));
+    metrics.chains.set(signed(counts.rooms_in_use));
     metrics.asks.set(signed(totals.asks));
-    metrics.links_now.set(signed(totals.links));
-    metrics.broken_links.set(signed(totals.broken_links));
+    metrics.links_now.set(signed(counts.sum.links));
+    metrics.broken_links.set(signed(counts.sum.broken_links));
     metrics.cut_off.set(signed(totals.cut_off));
     metrics.repairs_pending.set(signed(totals.repairs_pending));
     metrics.peers.set(signed(totals.peers));
@@ -72,14 +73,15 @@ fn set_chains(census: &Census, metrics: &Metrics) {
     let named = census.largest.iter().map(|(name, totals)| (name.shown(), *totals));
     let others = census.others.map(|totals| (OTHER_CHAINS, totals));
     // A chain may be named `default` or `_other`; it is then added to that series.
-    let mut chains: BTreeMap<&str, ChainTotals> = BTreeMap::new();
+    let mut chains: BTreeMap<&str, RoomCounts> = BTreeMap::new();
     for (label, totals) in named.chain(others) {
         let shown = chains.entry(label).or_default();
         *shown = shown.plus(totals);
     }
-    let gauges = |of: fn(&ChainTotals) -> u64| {
+    let gauges = |of: fn(&RoomCounts) -> u64| {
         chains.iter().map(|(label, totals)| (vec![*label], signed(of(totals)))).collect()
     };
+    show(&metrics.chain_members, &gauges(|chain| chain.members));
     show(&metrics.chain_clients, &gauges(|chain| chain.clients));
     show(&metrics.chain_cut_off, &gauges(|chain| chain.cut_off));
     show(&metrics.chain_waiting, &gauges(|chain| chain.asks));
@@ -137,8 +139,8 @@ mod tests {
         storage::{ClusterId, raft_types::Member},
     };
 
-    fn chain(clients: u64) -> ChainTotals {
-        ChainTotals { clients, asks: 1, links: clients - 1, ..ChainTotals::default() }
+    fn chain(clients: u64) -> RoomCounts {
+        RoomCounts { clients, asks: 1, links: clients - 1, ..RoomCounts::default() }
     }
 
     #[test]

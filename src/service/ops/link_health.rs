@@ -40,7 +40,7 @@ impl LinkHealth {
         let longest = self.pathless.update(now, condition, registry.clients_without_path());
         metrics.longest_without_path.set(longest.as_secs_f64());
 
-        let condition = |chain: &ChainName| match registry.broken_links_of(chain) {
+        let condition = |chain: &ChainName| match registry.counts_of(chain).broken_links {
             0 => LinkCondition::Sound,
             _ => LinkCondition::Failing,
         };

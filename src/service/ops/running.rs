@@ -19,7 +19,7 @@ use crate::{
         backup::BackupError,
         membership::change::{Change, ChangeError},
     },
-    registry::{Command, OperationVerdict, Registry, RegistryAndLog, queue::Queued},
+    registry::{Command, OperationVerdict, RegistryAndLog, queue::Queued},
     server::Phase,
     storage::{BackupFault, DigestPoint, ImageProgress},
     telemetry::metrics::Metrics,
@@ -146,7 +146,7 @@ impl Running {
 
 fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
     let now = cluster.status();
-    let totals = cluster.view().read(Registry::totals);
+    let (totals, counts) = cluster.view().read(|registry| (registry.totals(), registry.counts()));
     let connections = LISTENERS.map(|listener| {
         let open = metrics.connections.with_label_values(&[listener]).get();
         (listener.into(), u64::try_from(open).unwrap_or(0))
@@ -173,11 +173,13 @@ fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
         newest_rules: now.newest_rules.0,
         members: members.collect(),
         chains: Chains {
-            count: totals.chains,
+            count: counts.rooms_in_use,
+            members: counts.sum.members,
+            plain_clients: counts.sum.plain_clients,
             clients: totals.clients,
             asks: totals.asks,
-            links: totals.links,
-            broken_links: totals.broken_links,
+            links: counts.sum.links,
+            broken_links: counts.sum.broken_links,
             cut_off: totals.cut_off,
             repairs_pending: totals.repairs_pending,
         },

@@ -13,12 +13,54 @@ use crate::base::ids::{ChainName, Part};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Census {
     /// The largest chains, the largest first.
-    pub largest: Vec<(ChainName, ChainTotals)>,
+    pub largest: Vec<(ChainName, RoomCounts)>,
     /// All other chains together; `None` if there are none.
-    pub others: Option<ChainTotals>,
+    pub others: Option<RoomCounts>,
 }
 
-/// Counts of what a chain holds.
+/// What the operator sees of a room, in every view and metric. `index::present` says which clients
+/// are present.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RoomCounts {
+    /// Members, including those that are away.
+    pub members: u64,
+    /// Plain JSON clients in the path.
+    pub plain_clients: u64,
+    /// Clients, including those that have crashed or are cut off.
+    pub clients: u64,
+    /// Clients that are cut off from the path.
+    pub cut_off: u64,
+    /// Sockets with a pending request.
+    pub asks: u64,
+    /// Links between the first and the last present client of the path.
+    pub links: u64,
+    /// Neighbours between those two clients that are not linked, and should be.
+    pub broken_links: u64,
+}
+
+/// What the operator sees of all rooms together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterCounts {
+    /// Rooms with a client or with stored data.
+    pub rooms: u64,
+    /// Rooms with a member or a plain JSON client.
+    pub rooms_in_use: u64,
+    /// Rooms with a broken link.
+    pub broken_rooms: u64,
+    /// The sum over all rooms.
+    pub sum: RoomCounts,
+}
+
+/// What the operator sees of a pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PoolCounts {
+    /// Its rooms that have a member.
+    pub rooms: u64,
+    /// The members of those rooms.
+    pub members: u64,
+}
+
+/// Counts of what a chain holds, whether or not its clients are present. STATUS replies with them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChainTotals {
     /// Clients, including those that are cut off.
@@ -43,7 +85,7 @@ pub enum ChainOrder<'a> {
         /// The beginning of the names.
         prefix: &'a str,
     },
-    /// The largest first.
+    /// The room with the most members and plain JSON clients first.
     Size,
 }
 
@@ -78,15 +120,34 @@ impl ChainTotals {
             broken_links: self.broken_links + other.broken_links,
         }
     }
+}
 
-    /// Subtracts `part`, which must be included in these totals.
-    fn minus(self, part: Self) -> Self {
+impl RoomCounts {
+    /// Returns the number of members and plain JSON clients.
+    pub(super) fn occupants(self) -> u64 {
+        self.members + self.plain_clients
+    }
+
+    /// Returns the sum of both counts.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        self.with(other, |one, other| one + other)
+    }
+
+    /// Subtracts `part`, which must be included in these counts.
+    pub(super) fn minus(self, part: Self) -> Self {
+        self.with(part, |all, part| all - part)
+    }
+
+    fn with(self, other: Self, of: impl Fn(u64, u64) -> u64) -> Self {
         Self {
-            clients: self.clients - part.clients,
-            cut_off: self.cut_off - part.cut_off,
-            asks: self.asks - part.asks,
-            links: self.links - part.links,
-            broken_links: self.broken_links - part.broken_links,
+            members: of(self.members, other.members),
+            plain_clients: of(self.plain_clients, other.plain_clients),
+            clients: of(self.clients, other.clients),
+            cut_off: of(self.cut_off, other.cut_off),
+            asks: of(self.asks, other.asks),
+            links: of(self.links, other.links),
+            broken_links: of(self.broken_links, other.broken_links),
         }
     }
 }
@@ -98,26 +159,37 @@ impl Registry {
     pub fn census(&self, named_max: usize) -> Census {
         let mut largest = self.chains(ChainOrder::Size, named_max);
         largest.retain(|(name, _)| name.numbered().is_none());
-        let named = largest.iter().fold(ChainTotals::default(), |sum, (_, chain)| sum.plus(*chain));
-        let all = ChainTotals {
-            clients: self.index.clients(),
-            cut_off: self.index.cut_off,
-            asks: self.index.asks,
-            links: self.index.links,
-            broken_links: self.index.gaps,
-        };
-        let others = (self.index.by_size.len() > largest.len()).then(|| all.minus(named));
+        let named = largest.iter().fold(RoomCounts::default(), |sum, (_, chain)| sum.plus(*chain));
+        let tallies = &self.index.tallies;
+        let others = (tallies.by_size.len() > largest.len()).then(|| tallies.counts.minus(named));
         Census { largest, others }
+    }
+
+    /// Returns the operator's counts over all rooms, in constant time.
+    pub fn counts(&self) -> ClusterCounts {
+        let tallies = &self.index.tallies;
+        ClusterCounts {
+            rooms: tallies.rooms,
+            rooms_in_use: tallies.rooms_in_use,
+            broken_rooms: tallies.by_broken_links.len() as u64,
+            sum: tallies.counts,
+        }
+    }
+
+    /// Returns the operator's counts of a room.
+    pub fn counts_of(&self, room: &ChainName) -> RoomCounts {
+        self.index.chains.counts(room)
+    }
+
+    /// Returns the pools that have a member and whose names begin with `prefix`, in name order.
+    pub(crate) fn pools(&self, prefix: &str) -> impl Iterator<Item = (&ChainName, &PoolCounts)> {
+        let from = self.index.tallies.pools.range(ChainName(prefix.into())..);
+        from.take_while(move |(name, _)| name.0.starts_with(prefix))
     }
 
     /// Returns the number of clients of a room, including those that are cut off.
     pub fn clients_of(&self, chain: &ChainName) -> u64 {
         self.index.chains.of_room(chain).map(|it| it.len()).sum()
-    }
-
-    /// Returns the number of gaps in a room.
-    pub(crate) fn broken_links_of(&self, chain: &ChainName) -> u64 {
-        self.index.chains.of_room(chain).map(|it| it.gaps()).sum()
     }
 
     /// Counts encrypted links, in constant time.
@@ -132,10 +204,14 @@ impl Registry {
         self.index.link_paths.pathless_clients()
     }
 
-    /// Returns the state of the worse of a connected client's two links.
+    /// Returns the state of the worse of a connected member's two links. No link is due on a side
+    /// where nobody is present.
     pub(crate) fn link_condition(&self, client: Serial) -> LinkCondition {
-        let Some(account) = self.account_of(client).filter(|it| it.session.is_some()) else {
-            return LinkCondition::Sound;
+        let account = self.account_of(client).filter(|it| it.session.is_some() && it.is_present());
+        let Some(account) = account else { return LinkCondition::Sound };
+        let chain = self.index.chains.of_nodes(&account.chain);
+        let is_due = |part| {
+            chain.is_some_and(|it| !it.is_path(client) || it.has_present_beyond(client, part))
         };
         let [tail, head] = [Part::Tail, Part::Head].map(|part| {
             let word = account.word(part);
@@ -144,28 +220,28 @@ impl Registry {
                     LinkCondition::Failing
                 }
                 None | Some(UnlinkedReason::First | UnlinkedReason::Tip) => LinkCondition::Sound,
-                Some(_) => LinkCondition::Unlinked,
+                Some(_) if is_due(part) => LinkCondition::Unlinked,
+                Some(_) => LinkCondition::Sound,
             }
         });
         tail.max(head)
     }
 
     /// Returns the first `max` rooms in the given order, each with the sum over its chains.
-    pub fn chains(&self, order: ChainOrder<'_>, max: usize) -> Vec<(ChainName, ChainTotals)> {
+    pub fn chains(&self, order: ChainOrder<'_>, max: usize) -> Vec<(ChainName, RoomCounts)> {
+        let tallies = &self.index.tallies;
         let names: Vec<ChainName> = match order {
             ChainOrder::Gaps => {
-                self.index.by_gaps.iter().take(max).map(|it| it.1.clone()).collect()
+                tallies.by_broken_links.iter().take(max).map(|it| it.1.clone()).collect()
             }
             ChainOrder::Name { prefix } => self.names_with(prefix, max),
-            ChainOrder::Size => {
-                self.index.by_size.iter().take(max).map(|it| it.1.clone()).collect()
-            }
+            ChainOrder::Size => tallies.by_size.iter().take(max).map(|it| it.1.clone()).collect(),
         };
-        let with_totals = |name| {
-            let totals = self.index.chains.totals(&name);
-            (name, totals)
+        let with_counts = |name| {
+            let counts = self.counts_of(&name);
+            (name, counts)
         };
-        names.into_iter().map(with_totals).collect()
+        names.into_iter().map(with_counts).collect()
     }
 
     /// Returns the first `max` names that begin with `prefix`, of the rooms that have a client.
@@ -229,6 +305,10 @@ mod tests {
         registry
     }
 
+    fn plain(clients: u64, asks: u64, links: u64, broken_links: u64) -> RoomCounts {
+        RoomCounts { plain_clients: clients, clients, asks, links, broken_links, ..<_>::default() }
+    }
+
     const HEAD: u16 = 1;
     const TAIL: u16 = 2;
 
@@ -250,10 +330,10 @@ mod tests {
         let census = registry.census(3);
         let names: Vec<_> = census.largest.iter().map(|(name, _)| &*name.0).collect();
         assert_eq!(names, ["1", "3", "4"], "among equals the first name");
-        let five = ChainTotals { clients: 5, asks: 1, links: 4, ..ChainTotals::default() };
+        let five = plain(5, 1, 4, 0);
         assert_eq!(census.largest[0].1, five);
         let others = census.others.unwrap();
-        assert_eq!(others, ChainTotals { clients: 3, asks: 2, links: 1, ..ChainTotals::default() });
+        assert_eq!(others, plain(3, 2, 1, 0));
         let all = census.largest.iter().fold(others, |sum, (_, chain)| sum.plus(*chain));
         let totals = registry.totals();
         assert_eq!((all.clients, all.asks, all.links), (totals.clients, totals.asks, totals.links));
@@ -268,10 +348,10 @@ mod tests {
         lose(&mut registry, 1, 4, HEAD);
         let census = registry.census(1);
         // Two of the nine clients wait: the client that lost its neighbour, and the tip.
-        let largest = ChainTotals { clients: 9, cut_off: 0, asks: 2, links: 7, broken_links: 1 };
-        let others = ChainTotals { clients: 7, cut_off: 0, asks: 3, links: 4, broken_links: 2 };
+        let largest = plain(9, 2, 7, 1);
+        let others = plain(7, 3, 4, 2);
         assert_eq!((census.largest[0].1, census.others), (largest, Some(others)));
-        let sum = ChainTotals { clients: 16, cut_off: 0, asks: 5, links: 11, broken_links: 3 };
+        let sum = plain(16, 5, 11, 3);
         assert_eq!(largest.plus(others), sum);
         let totals = registry.totals();
         assert_eq!((totals.links, totals.broken_links), (11, 3));
@@ -283,7 +363,7 @@ mod tests {
         let mut registry = chains(&[4, 2]);
         lose(&mut registry, 0, 0, HEAD);
         lose(&mut registry, 0, 2, TAIL);
-        let expected = ChainTotals { clients: 4, cut_off: 1, asks: 1, links: 2, broken_links: 0 };
+        let expected = RoomCounts { clients: 4, cut_off: 1, ..plain(3, 1, 2, 0) };
         assert_eq!(registry.census(1).largest[0].1, expected);
         let totals = registry.totals();
         assert_eq!((totals.clients, totals.cut_off, totals.links), (6, 1, 3));

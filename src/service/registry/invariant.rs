@@ -29,7 +29,28 @@ impl Registry {
     pub fn check(&self) -> Result<(), Violation> {
         self.check_records()?;
         self.rooms_keep_to_their_seats()?;
+        self.counts_match_a_walk()?;
         self.index_follows_records()
+    }
+
+    /// Verifies the operator's counts of links, which come from sums, by visiting each client.
+    fn counts_match_a_walk(&self) -> Result<(), Violation> {
+        for (_, chain) in self.index.chains.iter() {
+            let Some((first, _)) = chain.path_ends() else { continue };
+            let path = std::iter::successors(Some(first), |at| chain.neighbour(*at, Part::Head));
+            let is_absent = |it: &Serial| self.account_of(*it).is_some_and(|it| !it.is_present());
+            let mut path: Vec<_> = path.skip_while(is_absent).collect();
+            while path.pop_if(|last| is_absent(last)).is_some() {}
+            let (mut links, mut broken_links) = (0, 0);
+            for next in path.iter().skip(1).filter_map(|it| self.client(*it)) {
+                links += u64::from(next.tail_side.is_linked());
+                broken_links += u64::from(!next.tail_side.is_linked() && !next.is_marked);
+            }
+            let counts = chain.counts();
+            let is_right = (counts.links, counts.broken_links) == (links, broken_links);
+            require(is_right, "links count between the first and the last present client", first)?;
+        }
+        Ok(())
     }
 
     /// Verifies that the records are consistent with each other. It assumes that the index matches

@@ -99,7 +99,7 @@ pub use account::{
 };
 pub use back_end::{BackEndAction, BackEndCommand, BanTarget};
 pub(crate) use census::LinkCondition;
-pub use census::{Census, ChainOrder, ChainTotals};
+pub use census::{Census, ChainOrder, ChainTotals, ClusterCounts, PoolCounts, RoomCounts};
 use chain_key::ChainKey;
 pub use chain_key::ChainKind;
 pub use collections::table::{Serial, Table};
@@ -183,7 +183,8 @@ impl PartialEq for Registry {
 
 impl Eq for Registry {}
 
-/// Counts of what the registry holds, over all chains.
+/// Counts of what the registry holds, over all chains. They include clients that have crashed; the
+/// operator sees [`ClusterCounts`] instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     /// Clients, including those that are cut off.
@@ -306,14 +307,14 @@ impl Registry {
 
     /// Returns the counts over all chains, in constant time.
     pub fn totals(&self) -> Totals {
-        let chains = self.index.by_size.len() as u64;
+        let tallies = &self.index.tallies;
         Totals {
             clients: self.index.clients(),
-            cut_off: self.index.cut_off,
-            chains,
+            cut_off: tallies.counts.cut_off,
+            chains: tallies.by_size.len() as u64,
             asks: self.index.sessions.len() as u64,
-            links: self.index.links,
-            broken_links: self.index.gaps,
+            links: tallies.links,
+            broken_links: tallies.gaps,
             repairs_pending: self.index.waiting.len() as u64,
             peers: self.index.peers.len() as u64,
         }

@@ -63,7 +63,8 @@ fn abandoned_rooms_expire_and_a_client_with_a_live_neighbour_stays() {
         }
         service.expect_metric("emnetchain_expired_total{what=\"client\"}", 6.0);
         service.expect_metric("emnetchain_clients", 2.0);
-        service.expect_metric("emnetchain_links", 1.0);
+        let live = service.get("/api/v1/chain?name=live").1;
+        assert!(live.contains(r#""state":"linked""#), "{live}");
     }
 }
 

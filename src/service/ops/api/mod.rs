@@ -29,7 +29,8 @@ pub use self::{
         ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport, seats_of,
     },
     views::{
-        Account, Chain, ChainList, Client, LastSent, PendingRequest, Run, Side, Totals, Window,
+        Account, Chain, ChainList, Client, LastSent, PendingRequest, PoolReport, Run, Side, Totals,
+        Window,
     },
 };
 

@@ -112,17 +112,23 @@ pub struct Member {
 /// Totals over all rooms of the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Chains {
-    /// Rooms with at least one client.
+    /// Rooms in use: those with a member or a plain JSON client.
     pub count: u64,
-    /// Clients, over all rooms.
+    /// Members, as `/api/v1/room` lists them. A member that is away counts until its grace ends.
+    #[serde(default)]
+    pub members: u64,
+    /// Plain JSON clients that are not cut off. They are never members.
+    #[serde(default)]
+    pub plain_clients: u64,
+    /// Registered clients, including those that have crashed or are cut off.
     pub clients: u64,
     /// Clients that are cut off from the paths of their chains.
     pub cut_off: u64,
     /// Sockets waiting for a partner.
     pub asks: u64,
-    /// Links between neighbours in paths.
+    /// Links between present clients: the sum of the rooms' `links`.
     pub links: u64,
-    /// Pairs of neighbours in paths that should be linked but are not.
+    /// Links that are missing between present clients: the sum of the rooms' `broken_links`.
     pub broken_links: u64,
     /// Pending RECONNECT requests.
     pub repairs_pending: u64,

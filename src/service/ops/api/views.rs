@@ -12,13 +12,23 @@ use crate::base::ids::InstanceId;
 pub struct ChainList {
     /// The index of the last applied log entry.
     pub applied: u64,
-    /// The number of rooms that have a client. The list may also contain rooms without clients, so
-    /// this is raised to at least the length of the list, plus one if `more` is true.
+    /// The number of all rooms, regardless of the query. It includes rooms without a member, which
+    /// have only stored data or clients that have crashed.
     pub total: u64,
+    /// The number of all rooms that have a broken link, regardless of the query.
+    #[serde(default)]
+    pub broken: u64,
     /// Whether the list was truncated at `limit`.
     pub more: bool,
     /// The rooms.
     pub chains: Vec<Chain>,
+    /// The pools that have a member, by name. `prefix` and `limit` apply to them too, and
+    /// `order=broken` lists none.
+    #[serde(default)]
+    pub pools: Vec<PoolReport>,
+    /// Whether `pools` was truncated at `limit`.
+    #[serde(default)]
+    pub more_pools: bool,
     /// All join policies, regardless of the query.
     #[serde(default)]
     pub terms: Vec<JoinPolicyReport>,
@@ -32,20 +42,46 @@ pub struct Chain {
     /// Its totals.
     #[serde(flatten)]
     pub totals: Totals,
+    /// The number of seats, if the room's name has any. Each member takes one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seats: Option<u64>,
+    /// The name of its pool, if it belongs to one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pool: Option<String>,
+}
+
+/// A pool, with the totals of its rooms.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PoolReport {
+    /// Its name, which ends with `~`. The names of its rooms begin with it.
+    pub name: String,
+    /// The number of seats in each of its rooms.
+    pub seats: u64,
+    /// Its rooms that have a member.
+    pub rooms: u64,
+    /// The members of those rooms.
+    pub members: u64,
 }
 
 /// The totals of a room. They include both the nodes and the plain JSON clients of that name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Totals {
-    /// Clients, including those that are cut off.
+    /// Members, as `/api/v1/room` lists them. A member that is away counts until its grace ends.
+    #[serde(default)]
+    pub members: u64,
+    /// Plain JSON clients that are not cut off. They are never members.
+    #[serde(default)]
+    pub plain_clients: u64,
+    /// Registered clients, including those that have crashed or are cut off.
     pub clients: u64,
     /// Clients that are cut off from the path.
     pub cut_off: u64,
     /// Sockets waiting for a partner.
     pub asks: u64,
-    /// Links between neighbours in the path.
+    /// Links in the path, between its first and its last present client. A member is present unless
+    /// it is away, and a plain JSON client always counts as present.
     pub links: u64,
-    /// Pairs of neighbours in the path that should be linked but are not.
+    /// Links that are missing between those two clients. A room with such a link is broken.
     pub broken_links: u64,
 }
 
@@ -69,7 +105,7 @@ pub struct Window {
     /// The serial of the last client of each path.
     #[serde(default)]
     pub tips: Vec<u64>,
-    /// Serials of clients whose head should be linked to the next client but is not; 200 at most.
+    /// Serials of the clients that precede a broken link; 200 at most.
     pub gaps: Vec<u64>,
     /// Whether `gaps` was truncated.
     pub more_gaps: bool,

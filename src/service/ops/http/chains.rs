@@ -18,10 +18,10 @@ use crate::{
     },
     ops::api::{
         BanReport, Chain, ChainList, ChainReport, Client, JoinPolicy, JoinPolicyReport, KeyReport,
-        RoomReport, Run, Totals, TransportReport, UserReport, Window,
+        PoolReport, RoomReport, Run, Totals, TransportReport, UserReport, Window,
     },
     registry::{
-        self, BanTarget, ChainOrder, ChainTotals, CutOff, RegistryAndLog, Room, Serial, WindowEntry,
+        self, BanTarget, ChainOrder, CutOff, RegistryAndLog, Room, RoomCounts, Serial, WindowEntry,
     },
 };
 
@@ -40,7 +40,9 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         ApiRoute::get("/api/v1/chains", "listChains", chains)
             .summary("List rooms")
             .query::<ListQuery>()
-            .json::<ChainList>("The first rooms in the requested order, and all join policies."),
+            .json::<ChainList>(
+                "The first rooms in the requested order, the pools, and all join policies.",
+            ),
         ApiRoute::get("/api/v1/chain", "getChain", chain)
             .summary("Get consecutive clients of a chain")
             .description(
@@ -57,14 +59,14 @@ pub(super) fn routes() -> Vec<ApiRoute> {
 #[derive(Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
-    /// `size` (default): largest first. `broken`: only rooms with broken links, most broken first.
-    /// `name`: by name.
+    /// `size` (default): most members and plain JSON clients first. `broken`: only rooms with
+    /// broken links, most broken first. `name`: by name.
     #[serde(default)]
     #[param(inline)]
     order: ListOrder,
-    /// Only rooms whose names start with this. Requires `order=name`.
+    /// Only rooms and pools whose names start with this. Requires `order=name`.
     prefix: Option<String>,
-    /// The maximum number of rooms.
+    /// The maximum number of rooms, and of pools.
     #[param(minimum = 1, maximum = 1000, default = 100)]
     limit: Option<usize>,
 }
@@ -78,10 +80,22 @@ enum ListOrder {
     Size,
 }
 
-impl From<ChainTotals> for Totals {
-    fn from(totals: ChainTotals) -> Self {
-        let ChainTotals { clients, cut_off, asks, links, broken_links } = totals;
-        Self { clients, cut_off, asks, links, broken_links }
+impl From<RoomCounts> for Totals {
+    fn from(counts: RoomCounts) -> Self {
+        let RoomCounts { members, plain_clients, clients, cut_off, asks, links, broken_links } =
+            counts;
+        Self { members, plain_clients, clients, cut_off, asks, links, broken_links }
+    }
+}
+
+impl Chain {
+    fn of(name: &ChainName, counts: RoomCounts) -> Self {
+        Self {
+            name: name.0.to_string(),
+            totals: counts.into(),
+            seats: name.seats().filter(|_| !name.is_pool()),
+            pool: name.numbered().map(|(pool, _)| pool.to_owned()),
+        }
     }
 }
 
@@ -179,13 +193,28 @@ impl ListQuery {
             }
             let more = chains.len() > limit;
             chains.truncate(limit);
-            let named = chains.into_iter();
-            let chains = named
-                .map(|(name, totals)| Chain { name: name.0.to_string(), totals: totals.into() });
-            let total = look.registry.totals().chains.max(chains.len() as u64 + u64::from(more));
+            let pools_max = if self.order == ListOrder::Broken { 0 } else { limit + 1 };
+            let pools = look.registry.pools(prefix).take(pools_max);
+            let mut pools = Vec::from_iter(pools.map(|(name, counts)| PoolReport {
+                name: name.0.to_string(),
+                seats: name.seats().unwrap_or_default(),
+                rooms: counts.rooms,
+                members: counts.members,
+            }));
+            let more_pools = pools.len() > limit;
+            pools.truncate(limit);
+            let counts = look.registry.counts();
             let terms = look.registry.all_terms().map(|terms| JoinPolicyReport::of(look, terms));
-            let (chains, terms) = (chains.collect(), terms.collect());
-            ChainList { applied: look.entry, total, more, chains, terms }
+            ChainList {
+                applied: look.entry,
+                total: counts.rooms,
+                broken: counts.broken_rooms,
+                more,
+                chains: chains.iter().map(|(name, counts)| Chain::of(name, *counts)).collect(),
+                pools,
+                more_pools,
+                terms: terms.collect(),
+            }
         }))
     }
 }

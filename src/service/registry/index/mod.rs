@@ -9,21 +9,20 @@
 pub(super) mod link_paths;
 pub(super) mod path;
 mod pools;
+mod present;
 pub(super) mod quotas;
 pub(super) mod removal_order;
 mod rooms;
 pub(super) mod sections;
 pub(super) mod sockets;
+mod tallies;
 pub(super) mod timers;
 pub(super) mod update;
 
-use std::{
-    cmp::Reverse,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    ChainKey, ChainTotals, Dataset, PendingRef, Record, Section, Serial,
+    ChainKey, Dataset, PendingRef, Record, Section, Serial,
     account::Accounts,
     collections::sorted::SortedSet,
     index::{
@@ -33,23 +32,18 @@ use super::{
         quotas::Quotas,
         rooms::RoomIndex,
         sockets::Sockets,
+        tallies::{RoomTally, Tallies},
         timers::{Timer, Timers},
     },
 };
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Source, Timestamp};
-
-/// Rooms ordered by some count, the highest count first.
-pub(super) type Ranking = BTreeSet<(Reverse<u64>, ChainName)>;
 
 /// All secondary indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Index {
     pub(super) sockets: Sockets,
     pub(super) chains: Chains,
-    /// All rooms that have clients, by their number of clients.
-    pub(super) by_size: Ranking,
-    /// The rooms that have broken links, by the number of those links.
-    pub(super) by_gaps: Ranking,
+    pub(super) tallies: Tallies,
     /// All pending requests, by session.
     pub(super) sessions: SortedSet<(SessionId, PendingRef)>,
     /// The pending RECONNECT requests, by repair id.
@@ -90,14 +84,6 @@ pub(super) struct Index {
     /// The EMNet entries, by the source that added them.
     pub(super) peer_quotas: Quotas,
     pub(super) timers: Timers,
-    /// The number of clients that are cut off.
-    pub(super) cut_off: u64,
-    /// The number of broken links: neighbours in a path that are not linked, and should be.
-    pub(super) gaps: u64,
-    /// The number of links in all paths.
-    pub(super) links: u64,
-    /// The number of pending requests of clients, which excludes callers.
-    pub(super) asks: u64,
     /// Positions whose surroundings have changed since they were last settled.
     pub(super) unsettled: BTreeSet<(ChainKey, Serial)>,
     /// Requests that entered or left an offer since they were last settled.
@@ -105,7 +91,7 @@ pub(super) struct Index {
     /// Requests whose possible matches have changed since they were last settled.
     pub(super) unsettled_requests: BTreeSet<PendingRef>,
     /// The rooms that have changed since they were last ranked, each with its counts at that time.
-    unranked: BTreeMap<ChainName, ChainTotals>,
+    unranked: BTreeMap<ChainName, RoomTally>,
 }
 
 impl Index {
@@ -131,8 +117,6 @@ impl Index {
         for (serial, alone, section) in runs {
             index.change_section(serial, &section.chain_key(), Some(&alone), Some(section));
         }
-        index.unranked =
-            index.chains.iter().map(|(key, _)| (key.room, ChainTotals::default())).collect();
         index.rank_changed();
         index.unsettled_offers.clear();
         index.accounts.mark_published();
@@ -148,7 +132,7 @@ impl Index {
     /// Remembers a room's current counts before it changes, for [`Self::rank_changed`].
     pub(super) fn note_change(&mut self, chain: &ChainName) {
         if !self.unranked.contains_key(chain) {
-            self.unranked.insert(chain.clone(), self.chains.totals(chain));
+            self.unranked.insert(chain.clone(), self.tally(chain));
         }
     }
 
@@ -156,27 +140,15 @@ impl Index {
     /// instead of once per change, because counting a chain walks its section tree.
     pub(super) fn rank_changed(&mut self) {
         for (name, before) in std::mem::take(&mut self.unranked) {
-            self.rank(&name, before);
+            self.tallies.replace(&name, &before, &self.tally(&name));
         }
     }
 
-    /// Replaces a room's counts `before` by its current counts, in the rankings and the totals.
-    fn rank(&mut self, name: &ChainName, before: ChainTotals) {
-        let now = self.chains.totals(name);
-        self.cut_off = self.cut_off - before.cut_off + now.cut_off;
-        self.gaps = self.gaps - before.broken_links + now.broken_links;
-        self.links = self.links - before.links + now.links;
-        let rankings = [
-            (&mut self.by_size, before.clients, now.clients),
-            (&mut self.by_gaps, before.broken_links, now.broken_links),
-        ];
-        for (ranking, before, now) in rankings {
-            if before != now {
-                ranking.remove(&(Reverse(before), name.clone()));
-                if now > 0 {
-                    ranking.insert((Reverse(now), name.clone()));
-                }
-            }
+    fn tally(&self, room: &ChainName) -> RoomTally {
+        RoomTally {
+            totals: self.chains.totals(room),
+            counts: self.chains.counts(room),
+            is_stored: self.rooms.by_chain.contains_key(room),
         }
     }
 

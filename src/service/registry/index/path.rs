@@ -14,7 +14,8 @@ use super::sections::{SectionCounts, SectionId, Sections};
 use crate::{
     base::ids::{ChainName, Part},
     registry::{
-        ChainKey, ChainKind, ChainTotals, Client, Serial, collections::counted::CountedSet,
+        ChainKey, ChainKind, ChainTotals, Client, RoomCounts, Serial,
+        collections::counted::CountedSet,
     },
 };
 
@@ -27,16 +28,24 @@ pub(in crate::registry) struct Chain {
     pub(in crate::registry) asks: PendingSockets,
     /// The clients whose heads are not linked. They always include the last client of each run.
     pub(in crate::registry) unlinked_heads: CountedSet,
-    /// The number of waiting sockets with a current or past hold-down. It is almost always 0, which
-    /// lets the rules skip the search for hold-downs.
-    pub(in crate::registry) hold_downs: u64,
     /// The clients that count as first (rule 12).
     pub(in crate::registry) marked: CountedSet,
     /// The ranks of its members.
     pub(in crate::registry) ranks: CountedSet,
+    /// The nodes that are not members, or are away. Only the operator's counts depend on it.
+    pub(in crate::registry) absent: CountedSet,
     pub(in crate::registry) sections: Sections,
+    /// `None` while it would be empty, as it is in almost every chain. That saves memory.
+    repairs: Option<Box<ChainRepairs>>,
+}
+
+/// What a chain has only while it is being repaired.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct ChainRepairs {
+    /// The number of waiting sockets with a current or past hold-down.
+    hold_downs: u64,
     /// The last clients of cut-off runs, if their heads are waiting.
-    pub(in crate::registry) waiting_runs: BTreeSet<Serial>,
+    waiting_runs: BTreeSet<Serial>,
 }
 
 /// The waiting sockets of a chain, in the order of serials. A client's tail comes before its head.
@@ -109,7 +118,7 @@ impl Chain {
     /// nothing to link or cut off.
     pub(in crate::registry) fn sole_waiting_tip(&self, place: Serial) -> Option<Serial> {
         let is_lone = self.asks.tails.is_empty() && self.asks.heads.len() == 1;
-        let is_quiet = self.marked.is_empty() && self.waiting_runs.is_empty();
+        let is_quiet = self.marked.is_empty() && self.waiting_run().is_none();
         let tip = self.clients.last().filter(|_| is_lone && is_quiet)?;
         let newest = self.sections.open().map_or(Serial(0), |open| self.sections.range(open).0);
         (self.asks.heads.contains(tip) && tip.min(place) >= newest).then_some(tip)
@@ -122,11 +131,12 @@ impl Chain {
             unlinked_heads: self.unlinked_heads.len(),
             marked: self.marked.len(),
             asking: self.asks.clients.len(),
+            absent: self.absent.len(),
         }
     }
 
     /// Returns the counts over the path.
-    fn path(&self) -> SectionCounts {
+    pub(super) fn path(&self) -> SectionCounts {
         match self.sections.open() {
             Some(open) => self.sections.run(open),
             None => self.sums(),
@@ -187,28 +197,48 @@ impl Chain {
                 (true, true) | (false, false) => {}
             }
         }
-        self.hold_downs = self.hold_downs + new.hold_downs - old.hold_downs;
+        if old.hold_downs != new.hold_downs {
+            self.edit_repairs(|it| it.hold_downs = it.hold_downs + new.hold_downs - old.hold_downs);
+        }
         if let Some((section, before)) = section {
             let now = self.sections.own(section).plus(self.sums()).minus(before);
             self.sections.set_own(section, now);
         }
     }
 
+    /// Marks a present node as absent, or the reverse.
+    pub(super) fn set_absent(&mut self, client: Serial, is_absent: bool) {
+        match is_absent {
+            true => self.absent.insert(client),
+            false => self.absent.remove(client),
+        }
+        if let Some(section) = self.sections.find(client) {
+            let own = self.sections.own(section);
+            let absent = if is_absent { own.absent + 1 } else { own.absent - 1 };
+            self.sections.set_own(section, SectionCounts { absent, ..own });
+        }
+    }
+
     /// Recounts the clients of a section.
     pub(in crate::registry) fn sum_section(&mut self, section: SectionId) {
         let (first, end) = self.sections.range(section);
-        let own = SectionCounts {
+        self.sections.set_own(section, self.counts_in(first, end));
+    }
+
+    /// Returns the counts over the clients in `first..end`.
+    pub(super) fn counts_in(&self, first: Serial, end: Serial) -> SectionCounts {
+        SectionCounts {
             clients: self.clients.count(first, end),
             unlinked_heads: self.unlinked_heads.count(first, end),
             marked: self.marked.count(first, end),
             asking: self.asks.clients.count(first, end),
-        };
-        self.sections.set_own(section, own);
+            absent: self.absent.count(first, end),
+        }
     }
 
     /// Returns the half-open range of serials of a section. `None` stands for a chain without
     /// sections, and gives all serials.
-    fn range(&self, section: Option<SectionId>) -> (Serial, Serial) {
+    pub(super) fn range(&self, section: Option<SectionId>) -> (Serial, Serial) {
         section.map_or((Serial(0), Serial(u64::MAX)), |id| self.sections.range(id))
     }
 
@@ -314,7 +344,27 @@ impl Chain {
     /// Returns the last client of a cut-off run whose last head is waiting. Of several such
     /// clients, it returns the oldest.
     pub(in crate::registry) fn waiting_run(&self) -> Option<Serial> {
-        self.waiting_runs.first().copied()
+        self.repairs.as_ref()?.waiting_runs.first().copied()
+    }
+
+    /// Records whether a client ends a cut-off run and has a waiting head.
+    pub(in crate::registry) fn set_waiting_run(&mut self, last: Serial, is_waiting: bool) {
+        if is_waiting {
+            self.edit_repairs(|it| _ = it.waiting_runs.insert(last));
+        } else if self.repairs.is_some() {
+            self.edit_repairs(|it| _ = it.waiting_runs.remove(&last));
+        }
+    }
+
+    /// Returns whether a waiting socket has a current or past hold-down. That is rare, so the rules
+    /// can usually skip the search for hold-downs.
+    pub(in crate::registry) fn has_hold_downs(&self) -> bool {
+        self.repairs.as_ref().is_some_and(|it| it.hold_downs > 0)
+    }
+
+    fn edit_repairs(&mut self, edit: impl FnOnce(&mut ChainRepairs)) {
+        edit(self.repairs.get_or_insert_default());
+        self.repairs.take_if(|it| **it == ChainRepairs::default());
     }
 }
 
@@ -353,6 +403,11 @@ impl Chains {
     /// Returns the sum over a room's chains.
     pub(in crate::registry) fn totals(&self, room: &ChainName) -> ChainTotals {
         self.of_room(room).map(Chain::totals).fold(ChainTotals::default(), ChainTotals::plus)
+    }
+
+    /// Returns the sum of the operator's counts over a room's chains.
+    pub(in crate::registry) fn counts(&self, room: &ChainName) -> RoomCounts {
+        self.of_room(room).map(Chain::counts).fold(RoomCounts::default(), RoomCounts::plus)
     }
 
     pub(in crate::registry) fn iter(&self) -> impl Iterator<Item = (ChainKey, &Chain)> {

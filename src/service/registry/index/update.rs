@@ -68,6 +68,7 @@ impl Index {
                 });
                 self.accounts.change(serial, old, new);
                 self.link_paths.change(old, new);
+                self.change_absence(old, new);
                 self.change_rank(old, new);
                 if let Some(room) = self.pools.change_account(old, new) {
                     self.update_offer(room);
@@ -75,6 +76,7 @@ impl Index {
             }
             Some(Record::Room(room)) => {
                 let [old, new] = [old, new].map(|record| record.and_then(Record::room));
+                self.note_change(&room.chain);
                 self.rooms.change_room(serial, old, new);
                 self.pools.change_room(&room.chain, new);
                 self.update_offer(&room.chain);
@@ -108,9 +110,21 @@ impl Index {
         self.pools.update(room, members);
     }
 
+    fn change_absence(&mut self, old: Option<&Account>, new: Option<&Account>) {
+        let [was, is] = [old, new].map(|account| account.is_some_and(|it| !it.is_present()));
+        if let Some(account) = old.or(new).filter(|_| was != is) {
+            self.note_change(&account.chain);
+            let chain = self.chains.of_kind_mut(ChainKind::Nodes).get_or_make(&account.chain);
+            chain.set_absent(account.client, is);
+        }
+    }
+
     fn change_rank(&mut self, old: Option<&Account>, new: Option<&Account>) {
         let rank_of = |account: Option<&Account>| Some(account?.membership?.rank);
         let (was, is) = moved(rank_of(old), rank_of(new));
+        if let Some(account) = old.or(new).filter(|_| was != is) {
+            self.note_change(&account.chain);
+        }
         if let Some((rank, account)) = was.zip(old) {
             let ranks =
                 &mut self.chains.of_kind_mut(ChainKind::Nodes).get_or_make(&account.chain).ranks;
@@ -141,8 +155,6 @@ impl Index {
         if was != is {
             let chain = self.chains.of_kind_mut(client.kind).get_or_make(&client.chain);
             chain.change_flags(serial, was, is);
-            let asks = |flags: ClientFlags| flags.asks.into_iter().map(u64::from).sum::<u64>();
-            self.asks = self.asks + asks(is) - asks(was);
             // A change in the number of hold-downs alone does not require settling.
             if (ClientFlags { hold_downs: 0, ..was }) != (ClientFlags { hold_downs: 0, ..is }) {
                 self.unsettled.insert((client.chain_key(), serial));

@@ -8,7 +8,7 @@
 use crate::{
     base::ids::{ChainName, Endpoint, Part, Timestamp},
     registry::{
-        Caller, ChainTotals, Client, Cut, Record, Registry, Serial,
+        Caller, Client, Cut, Record, Registry, RoomCounts, Serial,
         index::{path::Chain, timers::Timer},
     },
 };
@@ -38,13 +38,12 @@ pub enum WindowEntry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Window {
     /// The totals of the whole room.
-    pub totals: ChainTotals,
+    pub totals: RoomCounts,
     /// The first and the last client of the paths, or of the cut-off run that is shown.
     pub ends: Option<(Serial, Serial)>,
     /// The last client of each path.
     pub tips: Vec<Serial>,
-    /// The clients of the path whose heads are not linked with the next client, and should be. At
-    /// most 200 are listed.
+    /// The clients that precede a broken link. At most 200 are listed.
     pub gaps: Vec<Serial>,
     /// The runs that are cut off. At most 200 are listed.
     pub cut_off: Vec<CutOff>,
@@ -147,7 +146,12 @@ impl Listing<'_> {
 fn gaps(chain: &Chain) -> impl Iterator<Item = Serial> {
     let is_gap = |serial: &Serial| {
         let after = chain.neighbour(*serial, Part::Head);
-        after.is_some_and(|after| !chain.marked.contains(after)) && chain.is_path(*serial)
+        after.is_some_and(|after| {
+            !chain.marked.contains(after)
+                && chain.is_path(*serial)
+                && chain.has_present_beyond(*serial, Part::Head)
+                && chain.has_present_beyond(after, Part::Tail)
+        })
     };
     chain.unlinked_heads.iter().take(UNLINKED_HEADS_MAX).filter(is_gap)
 }
@@ -165,7 +169,7 @@ impl Registry {
             |end: Option<&Listed>, part| end.is_some_and(|end| listing.next(*end, part).is_some());
         let chains = || listing.0.iter().copied();
         Some(Window {
-            totals: self.index.chains.totals(room),
+            totals: self.counts_of(room),
             ends: listing.ends(clients.first().copied()),
             tips: listing.paths().map(|[_, (_, tip)]| tip).collect(),
             gaps: chains().flat_map(gaps).take(GAPS_MAX).collect(),

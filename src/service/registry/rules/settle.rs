@@ -135,7 +135,7 @@ impl Registry {
             self.recheck(serial, part);
         }
         self.settle_run_end(chain, place);
-        // `waiting_runs` is up to date only when every position of this chain is settled.
+        // `waiting_run` is up to date only when every position of this chain is settled.
         let next = self.index.unsettled.range((chain.clone(), Serial(0))..).next();
         if next.is_none_or(|(other, _)| other != chain) {
             self.settle_tip(chain);
@@ -453,7 +453,7 @@ impl Registry {
     /// at `place` can start or end a hold-down between the two clients before it, or between the
     /// two clients after it.
     fn settle_hold_downs_around(&mut self, chain: &ChainKey, place: Serial) {
-        let known = self.chain(chain).filter(|known| known.hold_downs > 0);
+        let known = self.chain(chain).filter(|known| known.has_hold_downs());
         let Some(known) = known.filter(|_| self.rules() >= Rules::V3) else { return };
         let before = known.neighbour(place, Part::Tail);
         let further = before.and_then(|before| known.neighbour(before, Part::Tail));
@@ -474,7 +474,7 @@ impl Registry {
     /// clients of an obstacle may be waiting themselves, so its ends need not be the nearest
     /// waiting sockets. Therefore this tries every head that is close enough to be affected.
     fn cut_obstacle_around(&mut self, chain: &ChainKey, place: Serial) -> bool {
-        let Some(known) = self.chain(chain).filter(|known| known.hold_downs > 0) else {
+        let Some(known) = self.chain(chain).filter(|known| known.has_hold_downs()) else {
             return false;
         };
         let before = std::iter::successors(Some(place), |at| known.neighbour(*at, Part::Tail));
@@ -621,11 +621,7 @@ impl Registry {
         let waits = known.asks.contains(&(place, Part::Head))
             && !known.is_path(place)
             && known.ends(place).is_some_and(|(_, last)| last == place);
-        if waits {
-            known.waiting_runs.insert(place);
-        } else {
-            known.waiting_runs.remove(&place);
-        }
+        known.set_waiting_run(place, waits);
     }
 
     /// Rule 10: reattaches a cut-off run whose last head is waiting, unless the tip's head is

@@ -21,7 +21,7 @@ impl Registry {
     /// all clients behind it, so that the next client joins in the gap. [`Self::close_gap`] must
     /// follow.
     pub(in crate::registry) fn open_gap(&mut self, chain: &ChainKey) -> Option<UnreachableGap> {
-        let known = self.chain(chain).filter(|known| known.hold_downs > 0)?;
+        let known = self.chain(chain).filter(|known| known.has_hold_downs())?;
         let (_, tip) = known.path_ends()?;
         let (later, Part::Tail) = known.next_request((tip, Part::Head), false)? else {
             return None;

@@ -90,17 +90,21 @@ metrics! {
     start_time: Gauge = "emnetchain_start_time_seconds";
     /// 1 while this instance can serve clients, as reported by /readyz.
     ready: IntGauge = "emnetchain_ready";
-    /// Clients in the registry, summed over all rooms.
+    /// Members, summed over all rooms, as `EMNetChain room members` lists them. A member that is
+    /// away counts until its grace ends. Plain JSON clients are never members.
+    members: IntGauge = "emnetchain_members";
+    /// Clients in the registry, which `clients_max` limits. They include plain JSON clients, and
+    /// nodes that have crashed and are no longer members.
     clients: IntGauge = "emnetchain_clients";
-    /// Rooms with at least one client.
+    /// Rooms in use: those with a member or a plain JSON client.
     chains: IntGauge = "emnetchain_chains";
     /// Sockets waiting for a partner (pending requests).
     asks: IntGauge = "emnetchain_asks";
-    /// Links between neighbours, summed over all rooms. Links between clients that are cut off are
-    /// not counted.
+    /// Links between the first and the last present client of each room. A member is present
+    /// unless it is away, and a plain JSON client always counts as present.
     links_now: IntGauge = "emnetchain_links";
-    /// Pairs of neighbours that should be linked but are not, summed over all rooms. Clients that
-    /// are cut off are not counted.
+    /// Links that are missing between the present clients of a room, summed over all rooms. A gap
+    /// with nobody present beyond it does not count.
     broken_links: IntGauge = "emnetchain_broken_links";
     /// Links of connected nodes, by the network path that the nodes report: direct,
     /// relayed, or none (the link is starting, or cannot connect). Plain JSON clients report no
@@ -147,17 +151,19 @@ metrics! {
     repairs_max: IntGauge = "emnetchain_repairs_max";
     /// The `peers_max` (the limit on EMNet entries) that is in effect in the cluster.
     peers_max: IntGauge = "emnetchain_peers_max";
-    /// Clients of a room, including clients that are cut off. The largest rooms are labelled by
-    /// name, the unnamed room is `default`, and `_other` is the sum of the remaining rooms.
-    /// Unless `metrics_chain_names` is on, all rooms are in `_other`.
+    /// Members of a room. The largest rooms are labelled by name, the unnamed room is `default`,
+    /// and `_other` is the sum of the remaining rooms. Unless `metrics_chain_names` is on, all
+    /// rooms are in `_other`.
+    chain_members: IntGaugeVec = "emnetchain_chain_members" ["chain"];
+    /// Clients of a room, including those that have crashed or are cut off.
     chain_clients: IntGaugeVec = "emnetchain_chain_clients" ["chain"];
     /// Clients of a room that are cut off: they are still registered, but the chain bypasses them.
     chain_cut_off: IntGaugeVec = "emnetchain_chain_cut_off" ["chain"];
     /// Sockets of a room that are waiting for a partner.
     chain_waiting: IntGaugeVec = "emnetchain_chain_waiting" ["chain"];
-    /// Links between neighbours in a chain, without those between clients that are cut off.
+    /// Links between the first and the last present client of a room.
     chain_links: IntGaugeVec = "emnetchain_chain_links" ["chain"];
-    /// Pairs of neighbours in a chain that should be linked but are not.
+    /// Links that are missing between the present clients of a room.
     chain_broken_links: IntGaugeVec = "emnetchain_chain_broken_links" ["chain"];
     /// Links created, by cause: join (a client joined), repair (a gap was closed), gather
     /// (unresponsive clients were bypassed) or again (the same neighbours were linked again).
@@ -376,10 +382,14 @@ metrics! {
     /// receiver), send_error, no_allocation (of the sender), no_peer (the other end has no
     /// allocation), no_permission, forbidden_peer, malformed, rate (unauthenticated UDP requests).
     relay_dropped: IntCounterVec = "emnetchain_relay_dropped_total" ["reason"];
-    /// TURN error responses, by code. 401 counts rejected credentials, but not the challenge that
-    /// precedes every allocation. 486 means that a source address has reached its allocation limit,
-    /// and 508 that the instance has reached its limit.
+    /// TURN requests that failed, by code. 401 means that a credential had expired or was revoked,
+    /// 486 that a source address has reached its allocation limit, and 508 that the instance has
+    /// reached its limit. Routine responses are not counted: challenges, renewals of the nonce, and
+    /// unknown credentials.
     relay_errors: IntCounterVec = "emnetchain_relay_errors_total" ["code"];
+    /// TURN requests with a credential that this process has not issued. They are normal in a
+    /// cluster with web pages, which try each instance until they find their neighbour's relay.
+    relay_unknown_credentials: IntCounter = "emnetchain_relay_unknown_credentials_total";
     /// 1 while this instance is in contact with a leader. The leader reports 1 while it reaches a
     /// quorum.
     raft_has_leader: IntGauge = "emnetchain_raft_has_leader";

@@ -29,7 +29,7 @@ fn first_look(hosted: &mut Hosted) {
     let [commands] = section("First look");
     let said = hosted.follow(2, &commands);
     assert!(said.starts_with(&format!("cluster   {}\n", cluster_id(hosted))), "{said}");
-    assert!(said.contains("5 clients, 4 links, 0 broken"), "{said}");
+    assert!(said.contains("5 plain JSON clients, 4 links, 0 broken"), "{said}");
     assert_eq!(said.matches("\nNODE").count(), 2, "{said}");
     let json = said.lines().find_map(|line| line.parse::<Value>().ok());
     assert_eq!(json.expect("a line of JSON")["node"], 2);
@@ -93,7 +93,7 @@ fn look_at_a_socket(hosted: &mut Hosted) {
     let _orphan = hosted.at(1, |it| Client::say(it.repair(), reconnect("7", &socket)));
     eventually("the link is broken", || (status(hosted, 1)["chains"]["links"] == 3).then_some(()));
     let said = hosted.follow(1, &commands.replace("IP:PORT", &socket));
-    for words in ["\ndefault  5 ", "BROKEN: pending for", "*  ", "RECONNECT with an id"] {
+    for words in ["\ndefault  0        5 ", "BROKEN: pending for", "*  ", "RECONNECT with an id"] {
         assert!(said.contains(words), "{words:?} in {said}");
     }
 }

@@ -102,7 +102,8 @@ async fn chains_are_listed_in_three_orders() {
     let all = seen(&bench, "chains").await;
     assert_eq!(names(&all), ["", "blue", "blush"]);
     let first = json!({
-        "name": "", "clients": 5, "cut_off": 0, "asks": 2, "links": 3, "broken_links": 1
+        "name": "", "members": 0, "plain_clients": 5, "clients": 5, "cut_off": 0, "asks": 2,
+        "links": 3, "broken_links": 1
     });
     assert_eq!(all["chains"][0], first);
     assert_eq!((&all["total"], &all["more"]), (&json!(3), &json!(false)));

@@ -1,6 +1,6 @@
 //! A set of serials that can count the serials in a range without visiting each of them.
 //!
-//! Every chain has seven such sets, and most hold at most two serials. So, like the containers of a
+//! Every chain has eight such sets, and most hold at most two serials. So, like the containers of a
 //! Roaring bitmap, a set changes its representation with its size.
 
 mod bitmap;

@@ -6,12 +6,16 @@
 //! log2(n + 2) high, whatever the order of operations. Replicas may have trees of different shapes,
 //! but no result depends on the shape.
 
-use std::ops::{Index, IndexMut};
+use std::{
+    num::NonZeroU32,
+    ops::{Index, IndexMut},
+};
 
 use super::SectionCounts;
 
 /// The position of a node in the arena. Each node stands for a record, so 32 bits are enough.
-pub(super) type Slot = u32;
+/// It counts from 1, so that an `Option` of it takes no more.
+pub(super) type Slot = NonZeroU32;
 
 /// Indexes into the children of a node.
 const LEFT: usize = 0;
@@ -56,11 +60,11 @@ impl<T> Forest<T> {
     }
 
     fn node(&self, slot: Slot) -> &TreeNode<T> {
-        &self.nodes[slot as usize]
+        &self.nodes[slot.get() as usize - 1]
     }
 
     fn node_mut(&mut self, slot: Slot) -> &mut TreeNode<T> {
-        &mut self.nodes[slot as usize]
+        &mut self.nodes[slot.get() as usize - 1]
     }
 
     /// Adds a tree of one node.
@@ -76,7 +80,8 @@ impl<T> Forest<T> {
             self.nodes.reserve_exact(self.nodes.len() / 2 + 1);
         }
         self.nodes.push(node);
-        Slot::try_from(self.nodes.len() - 1).expect("that many records do not fit into memory")
+        let slot = u32::try_from(self.nodes.len()).ok().and_then(Slot::new);
+        slot.expect("that many records do not fit into memory")
     }
 
     /// Removes a node, which must be a tree of its own.
@@ -101,6 +106,19 @@ impl<T> Forest<T> {
     /// Returns the sums over the tree that a node is in.
     pub(super) fn total(&self, slot: Slot) -> SectionCounts {
         self.node(self.root(slot)).sum
+    }
+
+    /// Returns the sums over the nodes that precede a node in its tree.
+    pub(super) fn total_before(&self, slot: Slot) -> SectionCounts {
+        let left_of = |at| self.node(at).children[LEFT].map_or_default(|left| self.sum(left));
+        let (mut at, mut total) = (slot, left_of(slot));
+        while let Some(parent) = self.node(at).parent {
+            if self.node(parent).children[RIGHT] == Some(at) {
+                total = total.plus(self.own(parent)).plus(left_of(parent));
+            }
+            at = parent;
+        }
+        total
     }
 
     pub(super) fn root(&self, slot: Slot) -> Slot {

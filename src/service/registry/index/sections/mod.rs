@@ -208,6 +208,11 @@ impl Sections {
         self.forest().total(self.slot(id))
     }
 
+    /// Returns the counts over the sections that precede a section in its run.
+    pub(in crate::registry) fn counts_before(&self, id: SectionId) -> SectionCounts {
+        self.forest().total_before(self.slot(id))
+    }
+
     /// Returns the first and the last section of the run of a section.
     pub(in crate::registry) fn ends(&self, id: SectionId) -> (SectionId, SectionId) {
         self.forest().ends(self.slot(id)).map(|slot| self.forest()[slot].id).into()
@@ -332,6 +337,9 @@ mod tests {
                 run.iter().map(|id| owns[id]).fold(SectionCounts::default(), SectionCounts::plus);
             let at = below(run.len());
             assert_eq!(sections.run(run[at]), sum);
+            let earlier = run[..at].iter().map(|id| owns[id]);
+            let earlier = earlier.fold(SectionCounts::default(), SectionCounts::plus);
+            assert_eq!(sections.counts_before(run[at]), earlier);
             height(&sections, run[at]);
             assert_eq!(sections.ends(run[at]), (run[0], *run.last().unwrap()));
             assert_eq!(sections.after(run[at]), run.get(at + 1).copied());

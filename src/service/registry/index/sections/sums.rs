@@ -11,9 +11,15 @@ pub(in crate::registry) struct SectionCounts {
     pub(in crate::registry) marked: u64,
     /// Clients with a pending request.
     pub(in crate::registry) asking: u64,
+    /// Nodes that are not members, or are away.
+    pub(in crate::registry) absent: u64,
 }
 
 impl SectionCounts {
+    pub(in crate::registry) fn present(self) -> u64 {
+        self.clients - self.absent
+    }
+
     pub(in crate::registry) fn plus(self, other: Self) -> Self {
         self.with(other, |one, other| one + other)
     }
@@ -29,6 +35,7 @@ impl SectionCounts {
             unlinked_heads: of(self.unlinked_heads, other.unlinked_heads),
             marked: of(self.marked, other.marked),
             asking: of(self.asking, other.asking),
+            absent: of(self.absent, other.absent),
         }
     }
 }
