@@ -62,6 +62,10 @@ impl TurnCounters {
         self.metrics.relay_errors.with_label_values(&[code.to_string()]).inc();
     }
 
+    pub(super) fn unknown_credential(&self) {
+        self.metrics.relay_unknown_credentials.inc();
+    }
+
     pub(super) fn export_limits(&self, options: &RelayOptions) {
         let shown = |limit: u64| match options.mode {
             RelayMode::BuiltIn => i64::try_from(limit).unwrap_or(i64::MAX),

@@ -58,6 +58,21 @@ pub(super) struct Authenticated {
     key: IntegrityKey,
 }
 
+/// Why a request is not authenticated.
+#[derive(Clone, Copy)]
+pub(super) enum AuthFailure {
+    /// It has no credential, as the first request of every allocation.
+    Unsigned,
+    Malformed,
+    /// This process has not issued the credential. A page cannot tell which instance a ticket is
+    /// for, so it tries one after another.
+    UnknownCredential,
+    /// The credential is genuine, but has expired or was revoked.
+    EndedCredential,
+    /// The client must repeat the request with the current nonce, as it does about every hour.
+    StaleNonce,
+}
+
 /// The attributes of a success response, or an error code.
 type TurnVerdict = Result<Vec<Box<dyn AttributeWrite>>, u16>;
 
@@ -72,46 +87,56 @@ pub(super) struct TurnExchange<'a> {
 }
 
 impl TurnExchange<'_> {
-    /// Verifies the credential and the nonce (RFC 8489, 9.2.4), or returns the error code.
+    /// Verifies the credential and the nonce (RFC 8489, 9.2.4).
     ///
     /// Expiry only keeps an end from starting to use its grant. A link may outlive its credentials
     /// by days, and its ends must be able to refresh and to change their address meanwhile.
-    pub(super) fn authenticate(&self, table: &AllocationTable) -> Result<Authenticated, u16> {
+    pub(super) fn authenticate(
+        &self,
+        table: &AllocationTable,
+    ) -> Result<Authenticated, AuthFailure> {
         let request = self.request;
         if !request.has_attribute(MessageIntegrity::TYPE) {
-            return Err(ErrorCode::UNAUTHORIZED);
+            return Err(AuthFailure::Unsigned);
         }
         let (Ok(user), Ok(nonce), true) = (
             request.attribute::<Username>(),
             request.attribute::<Nonce>(),
             request.has_attribute(Realm::TYPE),
         ) else {
-            return Err(ErrorCode::BAD_REQUEST);
+            return Err(AuthFailure::Malformed);
         };
         let user = user.username();
         let (end, has_expired) =
-            self.issuer.parse(user, self.now).ok_or(ErrorCode::UNAUTHORIZED)?;
+            self.issuer.parse(user, self.now).ok_or(AuthFailure::UnknownCredential)?;
         let key =
             LongTermKeyCredentials::new(user.into(), self.issuer.password(user), REALM.into())
                 .make_key(IntegrityAlgorithm::Sha1);
         let holder = holder_of(user);
-        if request.validate_integrity_with_key(&key).is_err()
-            || table.is_revoked(holder, self.now)
-            || has_expired && !table.is_established(end)
-        {
-            return Err(ErrorCode::UNAUTHORIZED);
+        request.validate_integrity_with_key(&key).map_err(|_| AuthFailure::UnknownCredential)?;
+        if table.is_revoked(holder, self.now) || has_expired && !table.is_established(end) {
+            return Err(AuthFailure::EndedCredential);
         }
         if !self.issuer.is_fresh(nonce.nonce(), self.from.client, self.now) {
-            return Err(ErrorCode::STALE_NONCE);
+            return Err(AuthFailure::StaleNonce);
         }
         Ok(Authenticated { end, holder, key })
     }
 
     /// Returns the response to a request that failed [authentication](Self::authenticate). It may
     /// go to a forged address, so it has no optional attribute.
-    pub(super) fn challenge(&self, code: u16) -> Vec<u8> {
-        if self.request.has_attribute(MessageIntegrity::TYPE) {
-            self.counters.error(code);
+    pub(super) fn challenge(&self, failure: AuthFailure) -> Vec<u8> {
+        let code = match failure {
+            AuthFailure::Malformed => ErrorCode::BAD_REQUEST,
+            AuthFailure::StaleNonce => ErrorCode::STALE_NONCE,
+            AuthFailure::Unsigned
+            | AuthFailure::UnknownCredential
+            | AuthFailure::EndedCredential => ErrorCode::UNAUTHORIZED,
+        };
+        match failure {
+            AuthFailure::Malformed | AuthFailure::EndedCredential => self.counters.error(code),
+            AuthFailure::UnknownCredential => self.counters.unknown_credential(),
+            AuthFailure::Unsigned | AuthFailure::StaleNonce => {}
         }
         let mut response = self.error(code);
         if code != ErrorCode::BAD_REQUEST {
@@ -149,7 +174,10 @@ impl TurnExchange<'_> {
                 response
             }
             Err(code) => {
-                self.counters.error(code);
+                // Releasing an allocation that has ended is a success to the client.
+                if !(code == ErrorCode::ALLOCATION_MISMATCH && self.is_release()) {
+                    self.counters.error(code);
+                }
                 self.error(code)
             }
         };
@@ -203,7 +231,7 @@ impl TurnExchange<'_> {
         if self.asks_for_ipv6() {
             return Err(ErrorCode::PEER_ADDRESS_FAMILY_MISMATCH);
         }
-        if self.request.attribute::<Lifetime>().is_ok_and(|it| it.seconds() == 0) {
+        if self.is_release() {
             table.remove(end);
             return Ok(vec![Box::new(Lifetime::new(0))]);
         }
@@ -260,6 +288,11 @@ impl TurnExchange<'_> {
 
     fn required<A: for<'m> AttributeFromRaw<'m> + AttributeStaticType>(&self) -> Result<A, u16> {
         self.request.attribute().map_err(|_| ErrorCode::BAD_REQUEST)
+    }
+
+    fn is_release(&self) -> bool {
+        self.request.has_method(REFRESH)
+            && self.request.attribute::<Lifetime>().is_ok_and(|it| it.seconds() == 0)
     }
 
     fn asks_for_ipv6(&self) -> bool {

@@ -188,7 +188,7 @@ impl TurnServer {
         let response = match client {
             _ if request.has_method(BINDING) => exchange.reflect(),
             Ok(client) => exchange.execute(&client, table),
-            Err(code) => exchange.challenge(code),
+            Err(failure) => exchange.challenge(failure),
         };
         output.send(from, &[&response])
     }

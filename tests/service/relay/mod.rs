@@ -152,7 +152,8 @@ fn wrong_expired_and_foreign_credentials_allocate_nothing() {
             assert_eq!(code(&End::new(wire, signer.clone()).ask(Ask::Allocate)), 401);
         }
     }
-    service.expect_metric("emnetchain_relay_errors_total{code=\"401\"}", 6.0);
+    service.expect_metric("emnetchain_relay_errors_total{code=\"401\"}", 2.0);
+    service.expect_metric("emnetchain_relay_unknown_credentials_total", 4.0);
     assert_eq!(allocations(&service), [0.0; 3]);
 }
 

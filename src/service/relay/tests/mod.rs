@@ -53,6 +53,7 @@ impl TurnOutput for SentLog {
 struct TurnRig {
     issuer: Arc<CredentialIssuer>,
     server: TurnServer,
+    metrics: Metrics,
     sent: SentLog,
     now: Instant,
 }
@@ -72,8 +73,9 @@ impl TurnRig {
     fn new(options: RelayOptions) -> Self {
         let now = clock::now();
         let issuer = Arc::new(CredentialIssuer::new(b"secret", u64::MAX, now));
-        let server = TurnServer::new(Arc::clone(&issuer), options, &Metrics::new(), now);
-        Self { issuer, server, sent: SentLog::default(), now }
+        let metrics = Metrics::new();
+        let server = TurnServer::new(Arc::clone(&issuer), options, &metrics, now);
+        Self { issuer, server, metrics, sent: SentLog::default(), now }
     }
 
     fn grant(&self, at: [&str; 2]) -> [TestEnd; 2] {
@@ -223,6 +225,37 @@ fn a_link_outlives_its_credentials_and_moves_to_a_new_address() {
     rig.wait(600);
     assert_eq!(rig.send(b.at, &channel_data(b"x")), Err(DropReason::NoAllocation));
     assert_eq!(rig.ask(&mut moved, Ask::Allocate), 401);
+}
+
+#[test]
+fn routine_responses_are_not_counted_as_errors() {
+    let errors = |rig: &TurnRig| {
+        let text = rig.metrics.render();
+        let lines = text.lines().filter_map(|it| it.strip_prefix("emnetchain_relay_errors_total"));
+        Vec::from_iter(lines.filter(|it| !it.ends_with(" 0")).map(str::to_owned))
+    };
+    let mut rig = TurnRig::new(RelayOptions::default());
+    let ([mut a, mut b], _) = rig.link(ENDS);
+    let [mut unused, _] = rig.grant(OTHERS);
+
+    // A page tries the ticket of another instance here.
+    let elsewhere = CredentialIssuer::new(b"another", 0, rig.now);
+    let [ticket, _] =
+        elsewhere.issue(7, GrantKind::Neighbours, None, Duration::from_secs(600), rig.now);
+    let mut page = TestEnd { at: unused.at, signer: Signer::new(&ticket.user, &ticket.pass) };
+    assert_eq!(rig.ask(&mut page, Ask::Allocate), 401);
+    assert_eq!(rig.metrics.relay_unknown_credentials.get(), 1);
+    // The link lasts until its nonces are stale, and then one end repeats its release.
+    for _ in 0..7 {
+        rig.wait(599);
+        assert_eq!([&mut a, &mut b].map(|end| rig.ask(end, Ask::Refresh(600))), [SUCCESS; 2]);
+    }
+    assert_eq!([(); 2].map(|()| rig.ask(&mut a, Ask::Refresh(0))), [SUCCESS, 437]);
+    assert_eq!(errors(&rig), [""; 0]);
+
+    assert_eq!(rig.ask(&mut unused, Ask::Allocate), 401);
+    assert_eq!(rig.ask(&mut a, Ask::Refresh(600)), 437);
+    assert_eq!(errors(&rig), ["{code=\"401\"} 1", "{code=\"437\"} 1"]);
 }
 
 #[test]

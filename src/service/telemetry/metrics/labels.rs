@@ -65,7 +65,7 @@ pub(crate) const RELAY_DROP_REASONS: [&str; 10] = [
 ];
 
 const RELAY_ERROR_CODES: &[&str] =
-    &["400", "401", "403", "420", "437", "438", "440", "441", "442", "443", "486", "508"];
+    &["400", "401", "403", "420", "437", "440", "441", "442", "443", "486", "508"];
 
 pub(crate) const V2_ERROR_CODES: &[&str] = &[
     "ADDRESS_TAKEN",
