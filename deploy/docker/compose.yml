@@ -95,14 +95,14 @@ services:
     restart: always
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
-      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/overview.json
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/emnetchain/overview.json
       GF_SERVER_HTTP_ADDR: 127.0.0.1
     network_mode: host
     extra_hosts: ["prometheus:127.0.0.1"]
     volumes:
       - ../grafana/datasource.yml:/etc/grafana/provisioning/datasources/emnetchain.yml:ro
       - ../grafana/dashboards.yml:/etc/grafana/provisioning/dashboards/emnetchain.yml:ro
-      - ../grafana/dashboards:/var/lib/grafana/dashboards:ro
+      - ../grafana/dashboards:/var/lib/grafana/emnetchain:ro
       # The overview's alerts link to this file.
       - ../RUNBOOK.md:/usr/share/grafana/public/emnetchain-runbook.txt:ro
       - grafana:/var/lib/grafana

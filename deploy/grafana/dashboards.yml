@@ -1,5 +1,5 @@
 # Install this file as /etc/grafana/provisioning/dashboards/emnetchain.yml, and put the dashboards
-# in the directory that `path` names.
+# in the directory that `path` names. Grafana loads every file there, so keep other dashboards out of it.
 apiVersion: 1
 providers:
   - name: emnetchain
@@ -7,4 +7,4 @@ providers:
     type: file
     allowUiUpdates: false
     options:
-      path: /var/lib/grafana/dashboards
+      path: /var/lib/grafana/emnetchain

@@ -315,6 +315,7 @@ groups:
           runbook: deploy/RUNBOOK.md#repairs-wait
 
       - alert: EMNetChainChainBroken
+        # A link counts as broken only between present clients, so the end of a game is no fault.
         # `_other` sums many rooms, and in a busy service some chain is always under repair. So
         # `_other` counts only if a single chain has been broken for at least 60 s.
         expr: |
@@ -440,6 +441,7 @@ groups:
 
       - alert: EMNetChainRelayFull
         # Links come and go, so a full relay is often just below its limit at a scrape.
+        # `irate` serves a scrape interval above 30 s, at which a minute may hold only one sample.
         expr: |
           label_replace(
             sum by (job, instance) (emnetchain_relay_allocations)
@@ -447,7 +449,11 @@ groups:
             "bound", "allocations", "", ""
           ) >= 0.95
           or label_replace(
-            sum by (job, instance) (rate(emnetchain_relay_dropped_total{reason="instance_quota"}[1m])),
+            sum by (job, instance) (
+              rate(emnetchain_relay_dropped_total{reason="instance_quota"}[1m])
+              or irate(emnetchain_relay_dropped_total{reason="instance_quota"}[5m])
+                and emnetchain_relay_dropped_total
+            ),
             "bound", "bandwidth", "", ""
           ) > 0
         for: 2m

@@ -910,3 +910,20 @@ tests:
               runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
       - eval_time: 6m
         alertname: EMNetChainRelayFull
+
+  # With 60 s, the samples would fall on both ends of a minute, which real scrapes never do.
+  - name: with a scrape every minute, a relay without bandwidth alerts, but a single burst does not
+    interval: 59s
+    input_series:
+      - {series: 'emnetchain_relay_dropped_total{job="emnetchain",instance="b",reason="instance_quota"}', values: '0+10x8 80x8'}
+      - {series: 'emnetchain_relay_dropped_total{job="emnetchain",instance="c",reason="instance_quota"}', values: '0x3 5x12'}
+    alert_rule_test:
+      - eval_time: 6m
+        alertname: EMNetChainRelayFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: emnetchain, instance: b, bound: bandwidth}
+            exp_annotations:
+              summary: "b: the relay has run out of bandwidth"
+              runbook: deploy/RUNBOOK.md#the-relay-is-near-a-bound
+      - eval_time: 10m
+        alertname: EMNetChainRelayFull

@@ -105,6 +105,14 @@ impl Prometheus {
         Self::spawn(config, &quick(&read("prometheus/rules.yml")), "20s")
     }
 
+    /// Starts Prometheus with the shipped rules, and the shipped intervals for one machine. It has
+    /// no targets yet.
+    pub fn start_as_shipped() -> Self {
+        let shipped = read("prometheus/local.yml");
+        let (config, _) = shipped.split_once("static_configs:").unwrap();
+        Self::spawn(config, &read("prometheus/rules.yml"), "40s")
+    }
+
     /// Starts Prometheus with the shipped Kubernetes job and short intervals. Panels show the
     /// cluster in `namespace`. Debian's Prometheus has no Kubernetes discovery, so the caller
     /// passes the pods' `__meta_kubernetes_*` labels to [`Self::discover`].
@@ -201,6 +209,7 @@ impl Prometheus {
             .replace("$__rate_interval", self.rate_interval)
             .replace("$__range", "1h")
             .replace("$job", job)
+            .replace("$instances", instance)
             .replace("$instance", instance)
             .replace("$chain", ".*")
     }
@@ -260,6 +269,11 @@ impl Prometheus {
     /// Waits until a query gives numbers that satisfy `holds`.
     pub fn expect(&self, query: &str, holds: impl Fn(&[f64]) -> bool) {
         until(query, || self.ask(query), holds);
+    }
+
+    /// The labels of the series that a query gives now.
+    pub fn labels(&self, query: &str) -> Vec<String> {
+        self.query("query?", query).iter().map(|result| result["metric"].to_string()).collect()
     }
 
     /// The names of the alerts that fire.

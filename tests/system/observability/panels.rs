@@ -1,6 +1,6 @@
 //! The dashboards: every panel, and its queries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{assert_metrics_exist, read};
 use crate::support::dashboards::{DASHBOARDS, Query, dashboard, queries};
@@ -27,6 +27,39 @@ fn dashboards_share_conventions_and_name_existing_metrics() {
             }
         }
     }
+}
+
+/// The links between the dashboards pass variables on by name. `All` in one dashboard would select
+/// nothing in another that expects a single value.
+#[test]
+fn variables_of_one_name_are_the_same_in_every_dashboard() {
+    let mut known = BTreeMap::new();
+    for name in DASHBOARDS {
+        for variable in dashboard(name)["templating"]["list"].as_array().unwrap() {
+            let first = known.entry(variable["name"].to_string()).or_insert(variable.clone());
+            assert_eq!(variable, first, "{name}");
+        }
+    }
+}
+
+/// Grafana refuses to start with a second default, and replaces a data source of the same name.
+#[test]
+fn the_data_source_fits_beside_existing_ones_and_the_dashboards_select_it() {
+    let source = read("grafana/datasource.yml");
+    assert!(!source.contains("isDefault"), "{source}");
+    let selected = &dashboard("overview")["templating"]["list"][0]["current"];
+    assert_eq!([&selected["text"], &selected["value"]], ["EMNetChain", "emnetchain"]);
+    assert!(source.contains("- name: EMNetChain\n    uid: emnetchain\n"), "{source}");
+}
+
+#[test]
+fn the_overview_begins_with_the_players() {
+    let page = dashboard("overview");
+    let top = page["panels"].as_array().unwrap().iter().filter(|it| it["gridPos"]["y"] == 0);
+    assert_eq!(
+        Vec::from_iter(top.map(|panel| &panel["title"])),
+        ["Members", "Rooms", "Joins, resumes and leaves", "Refusals by reason", "Relayed links"]
+    );
 }
 
 /// A range query would go on showing the last value from before an outage.

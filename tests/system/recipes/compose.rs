@@ -35,7 +35,7 @@ fn expect_running(machine: &Machine) {
     let targets = || machine.run("curl -s 127.0.0.1:9090/api/v1/targets || :");
     eventually_eq("the scraped instances", || targets().matches(r#""health":"up""#).count(), 3);
     machine
-        .wait_for(&format!("{COMPOSE} exec grafana ls /var/lib/grafana/dashboards/overview.json"));
+        .wait_for(&format!("{COMPOSE} exec grafana ls /var/lib/grafana/emnetchain/overview.json"));
 }
 
 #[test]
