@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 mod cluster;
 mod explain;
+mod find;
 mod join_policy;
 mod room;
 mod status;
@@ -22,6 +23,7 @@ pub use self::status::{RelayReport, StatusReport};
 pub use self::{
     cluster::{AnyMember, ApiMessage, NewMember, Nothing, OneMember},
     explain::{EventLogStats, Explanation, HistoryEvent},
+    find::{FindReport, Finding},
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     room::BanReport,
     status::{Chains, Digest, Member, Status},
