@@ -290,6 +290,15 @@ pub(super) enum ChainCommand {
     /// List the clients of a room and their links, oldest first
     #[command(long_about = help::CHAIN_SHOW, args = flags::client())]
     Show(ChainShowArgs),
+    /// Find a player, and say where it is, or why it left or was refused
+    #[command(long_about = help::CHAIN_FIND, args = flags::client())]
+    Find {
+        /// Part of a name, a user or an origin; an id, an IP address or a room
+        #[arg(value_parser = parse::search)]
+        text: String,
+        #[command(flatten)]
+        format: FormatArgs,
+    },
     /// Create a room with a join policy: token, size limit, legacy access
     #[command(long_about = help::CHAIN_CREATE, args = flags::client())]
     Create(JoinPolicyArgs),

@@ -209,7 +209,6 @@ pub(super) const CHAIN_TEMPLATE: &str = "\
 
 Commands:
 {subcommands}
-
 See `EMNetChain room COMMAND -h` for the options. `chain` is an alias of `room`.";
 
 pub(super) const CHAIN_WATCH: &str = "\
@@ -225,6 +224,12 @@ List the clients of a room and their links, oldest first.
 TAIL and HEAD are the sockets that face a client's earlier and later neighbour; `EMNetChain explain`
 takes either. The last column gives the path and the encryption of the link to the next client, or
 says why there is no link. --json also has each client's key, and the age of each link.";
+
+pub(super) const CHAIN_FIND: &str = "\
+Find a player, and say where it is, or when and why it left or was refused.
+
+Any instance can answer. It asks the other instances for their refusals, for at most 2 s, and names
+those that did not answer. Up to 50 members, departures and refusals each are listed.";
 
 pub(super) const CHAIN_CREATE: &str = "\
 Create a room with a join policy. Without a policy, anybody who knows a room's name can join it.

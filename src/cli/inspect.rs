@@ -21,7 +21,7 @@ use super::{
     admin_client::AdminClient,
     args::{ChainListArgs, ChainShowArgs, FormatArgs},
     failure::Failure,
-    table::{OrDash as _, counted, table},
+    table::{OrDash as _, counted, readable, table},
 };
 
 pub(super) fn list_chains(client: &AdminClient, args: &ChainListArgs) -> Result<(), Failure> {
@@ -50,7 +50,7 @@ pub(super) fn explain(
 }
 
 /// Query parameters without a value are omitted.
-fn query_and_print<T: DeserializeOwned>(
+pub(super) fn query_and_print<T: DeserializeOwned>(
     client: &AdminClient,
     route: &str,
     query: &[(&str, Option<String>)],
@@ -173,14 +173,14 @@ fn summary(report @ ChainReport { window: shown, host, .. }: &ChainReport) -> St
 }
 
 fn name_of(client: &Client) -> Option<String> {
-    Some(plain(&client.account.as_ref()?.name)).filter(|name| !name.is_empty())
+    Some(readable(&client.account.as_ref()?.name)).filter(|name| !name.is_empty())
 }
 
 fn client_table(report: &ChainReport) -> String {
     let ChainReport { window: shown, transports, users, .. } = report;
     let rows = shown.window.iter().enumerate().map(|(index, client)| {
         let serial = client.serial;
-        let user = users.iter().find(|user| user.serial == serial).map(|it| plain(&it.user));
+        let user = users.iter().find(|user| user.serial == serial).map(|it| readable(&it.user));
         let instance = client.account.as_ref().map_or(Some(client.instance), |it| it.session);
         let transport = transports.iter().find(|link| link.head_serial == serial);
         let is_newest = Some(serial) == shown.last || shown.tips.contains(&serial);
@@ -264,7 +264,7 @@ fn describe_transport(transport: Option<&TransportReport>) -> String {
 fn format_explanation(explanation: &Explanation) -> String {
     let mut text = String::new();
     for sentence in &explanation.says {
-        let _ = writeln!(text, "{}", plain(sentence));
+        let _ = writeln!(text, "{}", readable(sentence));
     }
     let events = explanation.events.iter().map(|event| {
         [

@@ -13,6 +13,7 @@ mod dev;
 mod doctor;
 mod endpoint;
 mod failure;
+mod find;
 mod flags;
 mod help;
 mod hyphens;
@@ -178,6 +179,7 @@ fn run_chain(command: ChainCommand, sources: &Sources) -> Result<(), Failure> {
         ChainCommand::Room(command) => room::run(command, &client()?),
         ChainCommand::List(args) => inspect::list_chains(&client()?, &args),
         ChainCommand::Show(args) => inspect::show_chain(&client()?, args),
+        ChainCommand::Find { text, format } => find::run(&client()?, text, &format),
         ChainCommand::Create(args) => join_policy::set(&client()?, "/api/v1/chain/create", args),
         ChainCommand::Change(args) => join_policy::set(&client()?, "/api/v1/chain/change", args),
         ChainCommand::Delete(args) => join_policy::remove(&client()?, "/api/v1/chain/delete", args),

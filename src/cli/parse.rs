@@ -49,8 +49,18 @@ pub(super) fn chain_name_or_all(text: &str) -> Result<String, ValueError> {
 pub(super) fn socket(text: &str) -> Result<String, ValueError> {
     match Socket::parse(text.trim()) {
         Some(_) => Ok(text.trim().to_owned()),
-        None => Err(ValueError(format!("{text:?} is not an IP:PORT or [IP]:PORT"))),
+        None => Err(ValueError(format!(
+            "{text:?} is not an IP:PORT or [IP]:PORT; `EMNetChain room find` searches for \
+             other text"
+        ))),
     }
+}
+
+pub(super) fn search(text: &str) -> Result<String, ValueError> {
+    if text.trim().is_empty() {
+        return Err(ValueError("give a name, a user, an id, an IP address or a room".to_owned()));
+    }
+    Ok(text.to_owned())
 }
 
 pub(super) fn member_key(text: &str) -> Result<MemberKey, ValueError> {

@@ -28,7 +28,7 @@ use super::{
     admin_client::AdminClient,
     args::{BanTargetArgs, RoomReadArgs, RoomSubcommand},
     failure::{Failure, confirm},
-    table::{OrDash as _, table},
+    table::{OrDash as _, readable, table},
 };
 
 pub(super) fn run(command: RoomSubcommand, client: &AdminClient) -> Result<(), Failure> {
@@ -86,7 +86,7 @@ fn members(client: &AdminClient, args: &RoomReadArgs) -> Result<String, Failure>
             (false, true) => "moderator",
             (false, false) => "-",
         };
-        [plain(id), role.to_owned(), user.as_deref().map(plain).or_dash(), plain(name)]
+        [plain(id), role.to_owned(), user.as_deref().map(readable).or_dash(), readable(name)]
     });
     Ok(table(["ID", "ROLE", "USER", "NAME"], rows.collect()))
 }
@@ -97,8 +97,9 @@ fn bans(client: &AdminClient, args: &RoomReadArgs) -> Result<String, Failure> {
         return Ok(escaped(&json!({ "bans": bans })) + "\n");
     }
     let rows = bans.iter().map(|ban| {
-        let [member, user] = [&ban.member, &ban.user].map(|it| it.as_deref().map(plain).or_dash());
-        [Age(ban.seconds.saturating_mul(1000)).to_string(), member, user, plain(&ban.reason)]
+        let [member, user] =
+            [&ban.member, &ban.user].map(|it| it.as_deref().map(readable).or_dash());
+        [Age(ban.seconds.saturating_mul(1000)).to_string(), member, user, readable(&ban.reason)]
     });
     Ok(table(["LEFT", "MEMBER", "USER", "REASON"], rows.collect()))
 }

@@ -11,7 +11,10 @@ use emnetchain_service::{
     ops::api::{RoomMember, WatchEvent},
 };
 
-use super::{admin_client::AdminClient, args::WatchArgs, endpoint::StreamEnd, failure::Failure};
+use super::{
+    admin_client::AdminClient, args::WatchArgs, endpoint::StreamEnd, failure::Failure,
+    table::readable,
+};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
@@ -54,8 +57,7 @@ fn print_events(unread: &mut Vec<u8>, last_id: &mut String, is_json: bool) -> Re
             id.trim().clone_into(last_id);
         } else if let Some(data) = line.strip_prefix("data: ") {
             let said = describe(serde_json::from_str(data).map_err(|_| foreign())?);
-            let shown =
-                said.map(|it| if is_json { escape_controls(data.into()) } else { plain(&it) });
+            let shown = said.map(|it| if is_json { escape_controls(data.into()) } else { it });
             text.extend(shown.map(|line| line + "\n"));
         }
     }
@@ -66,16 +68,23 @@ fn print_events(unread: &mut Vec<u8>, last_id: &mut String, is_json: bool) -> Re
     say_on(&text)?.ok_or_else(Failure::unread)
 }
 
+/// Returns a client's text in quotes, which it cannot close itself.
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", readable(&text.replace('\\', "\\\\").replace('"', "\\\"")))
+}
+
+/// Returns an event as a line that is safe for a terminal.
 fn describe(event: WatchEvent) -> Option<String> {
     let what = event.name();
-    Some(match event {
+    let line = match event {
         WatchEvent::Heartbeat => return None,
         WatchEvent::Reset { why } => format!("* the list begins ({why})"),
         WatchEvent::Listed => "* the list is complete; changes follow".to_owned(),
         WatchEvent::Joined { chain, member } | WatchEvent::Updated { chain, member } => {
             let RoomMember { id, user, name, data, .. } = member;
-            let user = user.map_or_default(|user| format!(", user {user:?}"));
-            format!("{chain}: {id} {what}{user}, name {name:?}, data {data:?}")
+            let user = user.map_or_default(|user| format!(", user {}", quoted(&user)));
+            let (start, name) = (plain(&format!("{chain}: {id} {what}")), quoted(&name));
+            return Some(format!("{start}{user}, name {name}, data {data:?}"));
         }
         WatchEvent::Left { chain, id, why } => format!("{chain}: {id} left ({why})"),
         WatchEvent::Host { chain, id, epoch } => match id.zip(epoch) {
@@ -85,5 +94,24 @@ fn describe(event: WatchEvent) -> Option<String> {
         WatchEvent::State { chain, version } => format!("{chain}: state of version {version}"),
         WatchEvent::Closed { chain } | WatchEvent::Opened { chain } => format!("{chain}: {what}"),
         WatchEvent::Unknown => "* an event of a later version".to_owned(),
-    })
+    };
+    Some(plain(&line))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_keeps_its_emoji_and_can_neither_end_its_quotes_nor_reorder_the_line() {
+        let event = serde_json::json!({
+            "event": "joined", "chain": "blue", "id": "n1", "user": "שרה", "data": "",
+            "name": "👩\u{200d}👧\"\n", "grants": {"exclusive": false},
+        });
+        assert_eq!(
+            describe(serde_json::from_value(event).unwrap()).unwrap(),
+            "blue: n1 joined, user \"\u{2068}שרה\u{2069}\", \
+             name \"👩\u{200d}👧\\\"\u{fffd}\", data \"\""
+        );
+    }
 }

@@ -168,7 +168,7 @@ fn views_show_the_details_of_protocol_2_clients() {
     );
     let page = ask(&service, &["explain", &members[1].tail()]);
     let known = format!("The client's link number for this state is {link}.");
-    assert_says(&page, &["with the name \"\\u{1b}[2J\\u{202e}<b>x", "not connected", &known]);
+    assert_says(&page, &["name is: \u{fffd}[2J\u{fffd}<b>x", "not connected", &known]);
     assert!(!page.contains(['\u{1b}', '\u{202e}']), "{page}");
 }
 

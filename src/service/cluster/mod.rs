@@ -10,6 +10,7 @@
 //! - [`service`]: the RPC server. [`tcp`] is the production transport, with mutual TLS.
 //! - `consistency`: compares the replicas.
 //! - `status`: what operators are told.
+//! - `refusals`: asks all instances whom they have refused.
 //! - `election`: campaigns, heartbeats and handovers.
 //! - `lifecycle`: the start, incarnations and the watchdog.
 //!
@@ -30,6 +31,7 @@ pub mod identity;
 pub(crate) mod lifecycle;
 pub mod liveness;
 pub mod membership;
+pub(crate) mod refusals;
 pub mod replication;
 pub mod rpc;
 pub mod service;
@@ -47,7 +49,7 @@ pub use membership::{bootstrap::Bootstrap, upgrade::RulesOptions};
 pub use replication::housekeeping::LogBounds;
 pub use status::summary::{ClusterMember, ClusterStatus};
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, sync::Arc};
 
 use openraft::Raft;
 use tokio::sync::watch;
@@ -62,6 +64,7 @@ use self::{
         connectivity::Connectivity, lease::LeaderLease, ticker::Ticker, transfers::Transfers,
     },
     membership::{change::Leading, local_member::LocalMember, upgrade::Upgrades},
+    refusals::RefusalSource,
     replication::{
         network::MemberNetwork,
         proposer::Proposer,
@@ -99,6 +102,7 @@ pub struct Cluster {
     /// Times the proposals that this instance's clients are waiting for.
     proposals: StallMonitor,
     ticker: Ticker,
+    refusals: Option<Arc<dyn RefusalSource>>,
     metrics: Metrics,
 }
 

@@ -1,4 +1,4 @@
-//! Connects the cluster's main loop, replica and signal router to the client-facing servers.
+//! Connects the cluster's main loop, replica, signals and searches to the client-facing servers.
 
 use std::sync::Arc;
 
@@ -9,9 +9,12 @@ use crate::{
         ids::{Incarnation, SessionId, Timestamp},
         log,
     },
-    cluster::{ClientSessions, replication::signals::SignalRouter},
-    registry::{LinkSignal, Registry, Serial},
-    server::{Outbox, Phase, RegistryReader, SignalForwarder},
+    cluster::{ClientSessions, refusals::RefusalSource, replication::signals::SignalRouter},
+    registry::{
+        LinkSignal, Registry, Serial,
+        query::search::{FoundRefusal, PlayerQuery},
+    },
+    server::{Outbox, Phase, RefusalLog, RegistryReader, SignalForwarder},
     storage::RegistryView,
 };
 
@@ -63,5 +66,11 @@ impl SignalForwarder for SignalRouter {
 
     fn forward_to_member(&self, session: SessionId, to: Serial, data: String) -> bool {
         self.send_to_member(session, to, data)
+    }
+}
+
+impl RefusalSource for RefusalLog {
+    fn matching(&self, text: &str) -> Vec<FoundRefusal> {
+        PlayerQuery::parse(text).map_or_default(|query| self.search(&query))
     }
 }

@@ -104,7 +104,8 @@ impl Instance {
         let (own, resolver) = (listeners.servers.client_addrs(), Arc::clone(&options.transport));
         let started = Box::pin(Cluster::start_advertising(own, options, log, machine, view)).await;
         let started = started.map_err(|error| exit::on_start_failure(&faults, &error))?;
-        let (Started { cluster, service }, router, receiver) = started.with_signals();
+        let (Started { cluster, service }, router, receiver) =
+            started.with_refusals(outbox.refusals().clone()).with_signals();
         listeners.servers.route_signals(router);
         drop(signals.send(receiver));
         let (phase, watch_phase) = watch::channel(Phase::Starting);

@@ -75,6 +75,24 @@ impl<T> EvictionQueue<T> {
         self.members.get(arrival.0).is_some()
     }
 
+    pub(crate) fn get(&self, arrival: Arrival) -> Option<&T> {
+        self.members.get(arrival.0).map(|(_, member)| member)
+    }
+
+    pub(crate) fn get_mut(&mut self, arrival: Arrival) -> Option<&mut T> {
+        self.members.get_mut(arrival.0).map(|(_, member)| member)
+    }
+
+    /// Returns all members, the oldest first.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Arrival, &T)> {
+        self.members.iter().map(|(number, (_, member))| (Arrival(number), member))
+    }
+
+    /// Returns the members of a key, the newest first.
+    pub(crate) fn newest_first_of(&self, key: QuotaKey) -> impl Iterator<Item = Arrival> {
+        self.by_key.get(&key).into_iter().flatten().rev().copied()
+    }
+
     /// Inserts a member as the newest.
     pub(crate) fn enter(&mut self, source: Source, member: T) -> Arrival {
         let arrival = Arrival(self.members.push((source, member)));

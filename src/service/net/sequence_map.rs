@@ -36,6 +36,11 @@ impl<T> SequenceMap<T> {
         self.entries[self.find(number)?].1.as_ref()
     }
 
+    pub(crate) fn get_mut(&mut self, number: u64) -> Option<&mut T> {
+        let index = self.find(number)?;
+        self.entries[index].1.as_mut()
+    }
+
     /// Removes a value, if it is still present.
     pub(crate) fn remove(&mut self, number: u64) -> Option<T> {
         let index = self.find(number)?;

@@ -2,7 +2,7 @@
 
 use crate::{
     base::clock,
-    registry::{Asked, Cause, Ended, EventKind, Forgotten, LinkedBy, RegistryEvent},
+    registry::{Asked, DepartureCause, Ended, EventKind, Forgotten, LinkedBy, RegistryEvent},
     telemetry::metrics::Metrics,
 };
 
@@ -40,16 +40,13 @@ pub fn count(events: &[RegistryEvent], metrics: &Metrics) {
             EventKind::Ended(Ended::Superseded) => metrics.superseded.inc(),
             EventKind::Ended(Ended::MadeRoom) => evicted("wait"),
             EventKind::MadeRoom(Forgotten::Answer) => evicted("answer"),
-            EventKind::MadeRoom(Forgotten::Client) | EventKind::TakenOut(Cause::MadeRoom) => {
+            EventKind::MadeRoom(Forgotten::Client)
+            | EventKind::TakenOut(DepartureCause::Evicted { .. }) => {
                 evicted("client");
             }
             EventKind::MadeRoom(Forgotten::Peer) => evicted("peer"),
             EventKind::MadeRoom(Forgotten::State) => evicted("state"),
-            EventKind::TakenOut(
-                Cause::Forgotten | Cause::Left | Cause::Lost | Cause::Replaced | Cause::Silent,
-            ) => {
-                metrics.taken_out.inc();
-            }
+            EventKind::TakenOut(_) => metrics.taken_out.inc(),
             // Sessions count their own rejections; the other events have no metric.
             EventKind::Asked(_)
             | EventKind::CameBack

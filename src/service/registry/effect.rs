@@ -4,7 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainTotals, LinkSignal, Profile, RoomNotice, Serial, UnlinkedReason};
+use super::{
+    ChainTotals, DepartureCause, LinkSignal, Profile, RefusalCause, RoomNotice, Serial,
+    UnlinkedReason,
+};
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
 
 /// The outcome of a proposal.
@@ -257,7 +260,7 @@ pub enum EventKind {
         waited_ms: u64,
     },
     /// A request changed nothing.
-    Refused(Refusal),
+    Refused(RefusalCause),
     /// A cut-off run was reattached behind the tip. The event's sockets are the tail of its first
     /// client and the head of its last client.
     Returned {
@@ -265,7 +268,7 @@ pub enum EventKind {
         clients: u64,
     },
     /// A client was removed from its chain.
-    TakenOut(Cause),
+    TakenOut(DepartureCause),
 }
 
 /// Why a pending request ended without a partner.
@@ -315,7 +318,8 @@ pub enum Forgotten {
     State,
 }
 
-/// Why a client was removed or cut off.
+/// Why a client was cut off: [`Self::Lost`] or [`Self::Silent`]. The other variants keep the
+/// positions by which these two are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     /// It was silent for the retention time, an operator dropped its chain, or it was removed by

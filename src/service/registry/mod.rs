@@ -81,6 +81,7 @@ mod invariant;
 mod members;
 mod operation;
 mod outcome;
+mod player;
 mod policy;
 pub(crate) mod query;
 pub mod queue;
@@ -121,6 +122,8 @@ pub use operation::{
 };
 pub use outcome::Applied;
 pub(crate) use outcome::MatchOutcome;
+pub use player::{Absence, DepartureCause, Player, RefusalCause};
+pub(crate) use player::{PlayerDeparture, RefusedRequest};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};
 pub(crate) use query::presence::Company;
@@ -148,7 +151,7 @@ use std::{
     thread,
 };
 
-use crate::base::ids::{HistoryId, Incarnation, InstanceId, SessionId, Socket, StoreId, Timestamp};
+use crate::base::ids::{HistoryId, Incarnation, InstanceId, SessionId, StoreId, Timestamp};
 use index::Index;
 use index::removal_order::ChangedRecords;
 use index::sockets::Sockets;
@@ -542,17 +545,20 @@ impl Registry {
         }
     }
 
-    fn refuse(&mut self, session: SessionId, why: Refusal, sockets: [Option<&Socket>; 2]) {
-        self.note_refusal(session, why, sockets);
-        self.applied.effects.push(Effect::Refuse { session, why });
+    /// Refuses a request, with the notice that its cause has or else with a [`Refusal`].
+    fn refuse(&mut self, session: SessionId, player: Player, cause: RefusalCause) {
+        if let RefusalCause::Room(notice) = &cause {
+            self.notify(session, RoomNotice::clone(notice));
+        } else {
+            self.applied.effects.push(Effect::Refuse { session, why: cause.refusal() });
+        }
+        self.note_refusal(session, player, cause);
     }
 
-    fn note_refusal(&mut self, session: SessionId, why: Refusal, sockets: [Option<&Socket>; 2]) {
-        self.note(RegistryEvent {
-            about: sockets.map(|socket| socket.map(Socket::endpoint)),
-            session: Some(session),
-            what: EventKind::Refused(why),
-        });
+    fn note_refusal(&mut self, session: SessionId, player: Player, cause: RefusalCause) {
+        let what = EventKind::Refused(cause.clone());
+        self.note(RegistryEvent { about: player.sockets, session: Some(session), what });
+        self.applied.refusals.push(RefusedRequest { session, player, cause });
     }
 
     fn note(&mut self, note: RegistryEvent) {

@@ -1,7 +1,8 @@
 //! The result of applying a proposal.
 
 use super::{
-    Certification, Effect, FeedEvent, MemberChange, RegistryEvent, RoomChange, RoomError, Verdict,
+    Certification, Effect, FeedEvent, MemberChange, PlayerDeparture, RefusedRequest, RegistryEvent,
+    RoomChange, RoomError, Verdict,
 };
 
 /// The result of applying a proposal.
@@ -29,6 +30,10 @@ pub struct Applied {
     /// The contents of the certificate for each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,
     pub(crate) matches: Vec<MatchOutcome>,
+    /// Who has left, and why, for the operator's search.
+    pub(crate) departures: Vec<PlayerDeparture>,
+    /// Who was refused, and why, for the instances of their sessions.
+    pub(crate) refusals: Vec<RefusedRequest>,
 }
 
 /// Which room a CONNECT that names a pool was given (rule 44).

@@ -13,7 +13,7 @@ use std::{
     collections::VecDeque,
     future::poll_fn,
     io,
-    sync::{Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard},
     task::{Context, Poll, Waker, ready},
 };
 
@@ -24,7 +24,7 @@ use crate::{
     base::limits::{
         INSTANCE_SIGNAL_BACKLOG_BYTES_MAX, MEMBER_SIGNAL_BACKLOG_BYTES_MAX, UNSENT_BYTES_MAX,
     },
-    registry::{AfterSend, CloseReason, Refusal},
+    registry::{AfterSend, CloseReason, Player, Refusal},
 };
 
 /// A command for a session's task.
@@ -41,8 +41,10 @@ pub(super) enum SessionCommand {
     Refused(Refusal),
     /// Close: the registry has released the session. A legacy client gets no reason.
     Release(CloseReason),
-    /// The client cannot be reached: a write failed, or it leaves too much unread.
+    /// The client cannot be reached: a write failed.
     Broken,
+    /// The client reads too slowly: [`UNSENT_BYTES_MAX`] is reached.
+    Overflowed,
     /// Close because the instance is stopping; the registry keeps the request.
     Stop,
     /// Close immediately because of a connection limit. A pending request ends as on a disconnect.
@@ -71,6 +73,8 @@ struct State {
     task: Option<Waker>,
     /// The queued signals of members. This is `None` once the last signal has been flushed.
     signals: Option<Box<SignalBacklog>>,
+    /// Who the client says it is, from its CONNECT until its WELCOME.
+    applicant: Option<Box<Player>>,
 }
 
 /// The signals of members that are not written yet.
@@ -114,10 +118,6 @@ impl Drop for SignalBacklog {
     }
 }
 
-/// The client reads too slowly: [`UNSENT_BYTES_MAX`] is reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Overflow;
-
 impl Connection {
     pub(super) fn new(stream: Box<dyn ClientStream>) -> Self {
         Self { stream: MaybeWebSocket::wrap(stream), state: Mutex::default() }
@@ -133,14 +133,30 @@ impl Connection {
         &self.stream
     }
 
+    /// Returns who the client says it is, while its CONNECT has no answer.
+    pub(super) fn applicant(&self) -> Option<Player> {
+        self.state().applicant.as_deref().cloned()
+    }
+
+    pub(super) fn set_applicant(&self, player: Option<Player>) {
+        self.state().applicant = player.map(Box::new);
+    }
+
+    /// Adds the user that the applicant's access token names.
+    pub(super) fn set_user(&self, user: Option<Arc<str>>) {
+        if let Some(applicant) = &mut self.state().applicant {
+            applicant.user = user;
+        }
+    }
+
     /// Writes a message, buffering what the socket does not accept, and queues `then`.
-    pub(super) fn send(&self, message: &[u8], then: AfterSend) -> Result<(), Overflow> {
-        self.write(message, SessionCommand::Sent(then))
+    pub(super) fn send(&self, message: &[u8], then: AfterSend) {
+        self.write(message, SessionCommand::Sent(then));
     }
 
     /// Writes an answer that the session's task waits for.
-    pub(super) fn send_answer(&self, message: &[u8], was_found: bool) -> Result<(), Overflow> {
-        self.write(message, SessionCommand::Answered { was_found })
+    pub(super) fn send_answer(&self, message: &[u8], was_found: bool) {
+        self.write(message, SessionCommand::Answered { was_found });
     }
 
     /// Writes a message from the session's own task, which must flush it. Returns false if the
@@ -174,18 +190,18 @@ impl Connection {
         }
     }
 
-    fn write(&self, message: &[u8], next: SessionCommand) -> Result<(), Overflow> {
+    fn write(&self, message: &[u8], next: SessionCommand) {
         let mut state = self.state();
         let outcome =
             state.write(&self.stream, message, next == SessionCommand::Sent(AfterSend::Close));
         let next = match outcome {
             // Nothing is left to flush, so do not wake the task.
-            Outcome::Written if next == SessionCommand::Sent(AfterSend::Stay) => return Ok(()),
+            Outcome::Written if next == SessionCommand::Sent(AfterSend::Stay) => return,
             Outcome::Written | Outcome::Buffered => next,
-            Outcome::Failed | Outcome::Overflowed => SessionCommand::Broken,
+            Outcome::Failed => SessionCommand::Broken,
+            Outcome::Overflowed => SessionCommand::Overflowed,
         };
         push_command(state, next);
-        if outcome == Outcome::Overflowed { Err(Overflow) } else { Ok(()) }
     }
 
     /// Queues a member's signal for [`Self::poll_signals`]. Returns false if there is no room.
@@ -419,10 +435,7 @@ impl State {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    };
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use futures_util::{FutureExt as _, future::BoxFuture};
 
@@ -502,8 +515,8 @@ pub(super) mod tests {
         let socket = FakeSocket::default();
         let connection = socket.connection();
         socket.set_capacity(3);
-        assert_eq!(connection.send(b"hello ", AfterSend::Stay), Ok(()));
-        assert_eq!(connection.send(b"world", AfterSend::Stay), Ok(()));
+        connection.send(b"hello ", AfterSend::Stay);
+        connection.send(b"world", AfterSend::Stay);
         assert_eq!(socket.taken(), "hel");
         assert_eq!(
             [next(&connection), next(&connection)],
@@ -518,9 +531,10 @@ pub(super) mod tests {
             ("lo world".to_owned(), true)
         );
         // A message that the socket accepts at once queues no command for the task.
-        assert_eq!(connection.send(b"again", AfterSend::Stay), Ok(()));
+        connection.send(b"again", AfterSend::Stay);
         assert_eq!((next(&connection), socket.taken()), (None, "again".to_owned()));
-        assert!(connection.send_answer(b"id", true).is_ok() && connection.send_local(b"!"));
+        connection.send_answer(b"id", true);
+        assert!(connection.send_local(b"!"));
         assert_eq!(next(&connection), Some(SessionCommand::Answered { was_found: true }));
         assert_eq!((next(&connection), socket.taken()), (None, "id!".to_owned()));
     }
@@ -530,14 +544,12 @@ pub(super) mod tests {
         let socket = FakeSocket::default();
         let connection = socket.connection();
         let half = [b'x'; UNSENT_BYTES_MAX / 2];
-        assert!(
-            connection.send_local(&half) && connection.send(&half, AfterSend::Stay).is_ok(),
-            "they just fit"
-        );
-        assert_eq!(next(&connection), Some(SessionCommand::Sent(AfterSend::Stay)));
+        assert!(connection.send_local(&half));
+        connection.send(&half, AfterSend::Stay);
+        assert_eq!(next(&connection), Some(SessionCommand::Sent(AfterSend::Stay)), "they just fit");
         assert!(!connection.send_local(b"x"));
-        assert_eq!(connection.send(b"x", AfterSend::Stay), Err(Overflow));
-        assert_eq!(next(&connection), Some(SessionCommand::Broken));
+        connection.send(b"x", AfterSend::Stay);
+        assert_eq!(next(&connection), Some(SessionCommand::Overflowed));
         socket.set_capacity(usize::MAX);
         assert!(connection.try_flush().unwrap());
         assert_eq!(socket.taken().len(), UNSENT_BYTES_MAX);
@@ -558,7 +570,7 @@ pub(super) mod tests {
         assert_eq!((next(&connection), total.get()), (None, 63 * 1024), "no deadline runs");
         assert!(!connection.is_congested(), "a neighbour's signal is still taken");
         let others = "x".repeat(UNSENT_BYTES_MAX);
-        assert_eq!(connection.send(others.as_bytes(), AfterSend::Stay), Ok(()));
+        connection.send(others.as_bytes(), AfterSend::Stay);
         assert!(connection.is_congested());
         socket.set_capacity(usize::MAX);
         write_signals(&connection);
@@ -577,7 +589,7 @@ pub(super) mod tests {
         let socket = FakeSocket::default();
         socket.set_capacity(9);
         let connection = socket.connection();
-        connection.send(b"bye", AfterSend::Close).unwrap();
+        connection.send(b"bye", AfterSend::Close);
         assert_eq!(
             (fins(&socket), next(&connection)),
             (1, Some(SessionCommand::Sent(AfterSend::Close)))
@@ -588,7 +600,7 @@ pub(super) mod tests {
         let socket = FakeSocket::default();
         socket.set_capacity(2);
         let connection = socket.connection();
-        connection.send(b"bye", AfterSend::Close).unwrap();
+        connection.send(b"bye", AfterSend::Close);
         assert_eq!(fins(&socket), 0, "a byte is left");
         socket.set_capacity(9);
         assert!(connection.try_flush().unwrap());
@@ -602,11 +614,7 @@ pub(super) mod tests {
         let socket = FakeSocket::default();
         let connection = socket.connection();
         socket.is_broken.store(true, Ordering::Relaxed);
-        assert_eq!(
-            connection.send(b"x", AfterSend::Stay),
-            Ok(()),
-            "the client does not read too slowly"
-        );
+        connection.send(b"x", AfterSend::Stay);
         assert_eq!(next(&connection), Some(SessionCommand::Broken));
         assert!(!connection.send_local(b"x") && !connection.is_stopping());
         let refused = SessionCommand::Refused(Refusal::NotOwner);

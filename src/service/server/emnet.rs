@@ -109,6 +109,7 @@ impl Session {
                 SessionCommand::Sent(_)
                 | SessionCommand::Release(_)
                 | SessionCommand::Broken
+                | SessionCommand::Overflowed
                 | SessionCommand::Stop
                 | SessionCommand::Evict => self.handle_command(command).await,
             },

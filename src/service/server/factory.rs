@@ -47,8 +47,8 @@ impl SessionFactory {
         phase: watch::Receiver<Phase>,
     ) -> Self {
         let handshakes = Arc::new(HandshakePacer::new(commands.downgrade(), metrics.clone()));
-        let admission =
-            Arc::new(Admission::new(options.clone(), metrics.clone(), Arc::clone(&handshakes)));
+        let (pacer, refusals) = (Arc::clone(&handshakes), Arc::clone(outbox.refusals()));
+        let admission = Arc::new(Admission::new(options.clone(), metrics.clone(), pacer, refusals));
         let counters = SessionCounters::new(&metrics);
         let lookups = Arc::new(LookupLimiter::new(metrics.clone()));
         let chain = ChainName::default();

@@ -17,11 +17,12 @@
 //! - `members` serves the member lists and their subscriptions.
 //! - `certifier` signs the certificates of members. `access_token` verifies their tokens, by the
 //!   settings of `rooms`.
+//! - `refusals` counts, logs and remembers every `rejection`, which a session reports by `reject`.
 //! - `counters` holds the session metrics.
 //! - `simulated` runs the sessions in virtual time, for the client's tests.
 //!
 //! This module makes no decisions about chains, does not time out pending requests (the registry
-//! does, by log time), and forgets a client when its connection closes.
+//! does, by log time), and forgets a client when its connection closes, unless it was refused.
 
 mod access_token;
 mod admission;
@@ -43,6 +44,9 @@ mod proxy;
 mod reader;
 mod recovery;
 mod reflector;
+mod refusals;
+mod reject;
+mod rejection;
 mod relay;
 mod requests;
 mod rooms;
@@ -74,6 +78,7 @@ pub use factory::SessionFactory;
 pub(crate) use members::{MemberLists, RegistryReader};
 pub use options::{Addresses, LiveOptions, ServerOptions};
 pub use outbox::Outbox;
+pub(crate) use refusals::RefusalLog;
 pub use requests::hash_of;
 pub(crate) use rooms::RoomOptions;
 pub use stream::ClientStream;
@@ -82,6 +87,7 @@ pub(crate) use web::{WebOptions, WebOrigin};
 
 use listener::{Acceptor, reached};
 use reflector::{Reflector, SharedRateLimit};
+use rejection::Rejection;
 use relay::RelayService;
 use rooms::RoomService;
 
@@ -94,10 +100,10 @@ use crate::{
         directory::{ClientAddrs, Directory},
         listen::Datagrams,
     },
-    registry::{LinkSignal, Message, Refusal, Serial, queue::Queued},
+    registry::{LinkSignal, Message, Serial, queue::Queued},
     relay::RelayOptions,
-    telemetry::metrics::{Metrics, labels::REJECTION_REASONS},
-    wire::{self, Dialect, Ignored, WireError},
+    telemetry::metrics::Metrics,
+    wire::{self, Dialect},
 };
 
 /// Takes signals to the instances of their recipients, outside the raft log.
@@ -422,74 +428,5 @@ fn encode(message: &Message) -> Vec<u8> {
         Message::PeerFound { address } => wire::emnet::Reply::Found(address).encode(),
         Message::PeerFailed => wire::emnet::Reply::Failed.encode(),
         Message::News(news) => v2::encode(news),
-    }
-}
-
-/// Why a connection or a request was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rejection {
-    /// A session or a pending request was evicted, by the limit of its source, its /48 or the
-    /// instance.
-    Displaced,
-    /// Too many bytes that are not a request, before or after the request.
-    Flood,
-    /// Turned away because the instance, or the quota of its source or /48, has no free slot.
-    Full,
-    /// A message that is not a request for this server.
-    Ignored(Ignored),
-    /// A legacy request to an instance that has not been able to start serving.
-    NotReady,
-    /// A relay connection between members that are not neighbours was refused or evicted, because
-    /// of a connection limit.
-    OptionalLink,
-    /// A page whose origin is not admitted.
-    Origin,
-    /// The client sent no request within the deadline, or a protocol 2 client stopped pinging.
-    Overdue,
-    /// A page behind a proxy that is not listed, or that omits the page's address.
-    Proxy,
-    /// The registry refused the request.
-    Refused(Refusal),
-    /// Evicted while it had neither a session nor a pending request.
-    Silent,
-    /// The client leaves its answers unread.
-    SlowReader,
-    /// Invalid TLS after the first byte of a handshake.
-    Tls,
-    /// A protocol 2 error that no other variant covers.
-    V2(wire::v2::Code),
-    /// Bytes that do not parse as a message.
-    Wire(WireError),
-}
-
-impl Rejection {
-    fn as_str(self) -> &'static str {
-        match self {
-            Self::Displaced => "displaced",
-            Self::Flood => "flood",
-            Self::Full => "full",
-            Self::Ignored(ignored) => ignored.reason(),
-            Self::NotReady => "not_ready",
-            Self::OptionalLink => "optional_link",
-            Self::Origin => "origin",
-            Self::Overdue => "overdue",
-            Self::Proxy => "proxy",
-            Self::Refused(Refusal::AddressTaken(_)) => "address_taken",
-            Self::Refused(Refusal::BadToken) => "bad_token",
-            Self::Refused(Refusal::ChainFull) => "chain_full",
-            Self::Refused(Refusal::NotOwner) => "not_owner",
-            Self::Refused(Refusal::TakenOver { .. }) => "taken_over",
-            Self::Silent => "silent",
-            Self::SlowReader => "slow_reader",
-            Self::Tls => "tls",
-            Self::V2(code) => counters::error_reason(code),
-            Self::Wire(error) => error.reason(),
-        }
-    }
-
-    fn count(self, metrics: &Metrics) {
-        let reason = self.as_str();
-        debug_assert!(REJECTION_REASONS.contains(&reason), "{reason} must be exported at zero");
-        metrics.rejected.with_label_values(&[reason]).inc();
     }
 }

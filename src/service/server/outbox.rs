@@ -18,9 +18,9 @@ use std::{
 use tokio::sync::Notify;
 
 use super::{
-    Rejection,
+    RefusalLog, Rejection,
     certifier::Certifier,
-    connection::{Connection, Overflow, SessionCommand},
+    connection::{Connection, SessionCommand},
     counters::count_notification,
     encode,
     notice::encode_notice,
@@ -34,7 +34,7 @@ use crate::{
     net::sequence_map::SequenceMap,
     registry::{
         AddressedSignal, AfterSend, Certification, Effect, LinkSignal, Message, Notification,
-        RoomNotice,
+        RefusedRequest, RoomNotice,
     },
     telemetry::metrics::Metrics,
     wire::v2::ServerMessage,
@@ -50,6 +50,7 @@ pub struct Outbox {
     is_unavailable: AtomicBool,
     availability_changed: Notify,
     certifier: Certifier,
+    refusals: Arc<RefusalLog>,
     /// The number of sessions that are yet to be asked to move to another instance.
     moves_allowed: AtomicU64,
 }
@@ -74,6 +75,13 @@ impl Corked {
     fn has_room_for(&self, next: &Self) -> bool {
         !next.is_answer && self.bytes.len() + next.bytes.len() <= UNSENT_BYTES_MAX / 2
     }
+
+    fn send(self) {
+        match self.is_answer {
+            true => self.connection.send_answer(&self.bytes, true),
+            false => self.connection.send(&self.bytes, AfterSend::Stay),
+        }
+    }
 }
 
 impl Outbox {
@@ -82,6 +90,7 @@ impl Outbox {
         let (is_unavailable, availability_changed) = (AtomicBool::new(false), Notify::new());
         Self {
             instance,
+            refusals: Arc::new(RefusalLog::new(metrics.clone())),
             metrics,
             sessions: Mutex::default(),
             is_unavailable,
@@ -93,6 +102,21 @@ impl Outbox {
 
     pub(super) fn instance(&self) -> InstanceId {
         self.instance
+    }
+
+    pub(crate) fn refusals(&self) -> &Arc<RefusalLog> {
+        &self.refusals
+    }
+
+    /// Records the registry's refusals of this outbox's sessions, and ignores all others.
+    pub(super) fn record_refusals(&self, refusals: &[RefusedRequest]) {
+        for RefusedRequest { session, player, cause } in refusals {
+            if let Some(connection) = self.connection(*session) {
+                let _span = log::debug_span!("request", id = %session).entered();
+                let why = Rejection::Refused(cause.clone());
+                self.refusals.record(&connection, player.clone(), &why);
+            }
+        }
     }
 
     /// Has up to `count` sessions ask their clients to move to another instance. Returns how much
@@ -157,7 +181,7 @@ impl Outbox {
                 message: message @ Message::News(news), then: AfterSend::Stay, ..
             } = effect
             else {
-                earlier.into_iter().for_each(|earlier| self.uncork(earlier));
+                earlier.into_iter().for_each(Corked::send);
                 self.deliver(&connection, effect);
                 continue;
             };
@@ -172,40 +196,29 @@ impl Outbox {
                     earlier.bytes.append(&mut next.bytes);
                     next = earlier;
                 }
-                Some(earlier) => self.uncork(earlier),
+                Some(earlier) => earlier.send(),
                 None => {}
             }
             corked.insert(number, next);
         }
-        corked.into_values().for_each(|corked| self.uncork(corked));
-    }
-
-    fn uncork(&self, Corked { connection, bytes, is_answer }: Corked) {
-        self.count_overflow(match is_answer {
-            true => connection.send_answer(&bytes, true),
-            false => connection.send(&bytes, AfterSend::Stay),
-        });
+        corked.into_values().for_each(Corked::send);
     }
 
     fn deliver(&self, connection: &Connection, effect: &Effect) {
         match effect {
-            Effect::Tell { message, then, .. } => self.count_overflow(match message {
+            Effect::Tell { message, then, .. } => match message {
                 Message::PeerAdded { .. }
                 | Message::PeerFound { .. }
                 | Message::News(Notification::Welcome { .. }) => {
-                    connection.send_answer(&encode(message), true)
+                    connection.send_answer(&encode(message), true);
                 }
                 Message::PeerFailed => connection.send_answer(&encode(message), false),
                 Message::Link { .. } | Message::Repair { .. } | Message::News(_) => {
-                    connection.send(&encode(message), *then)
+                    connection.send(&encode(message), *then);
                 }
-            }),
+            },
             Effect::Release { why, .. } => connection.send_command(SessionCommand::Release(*why)),
-            Effect::Refuse { why, .. } => {
-                log::debug!(request = %effect.session(), ?why, "request refused");
-                Rejection::Refused(*why).count(&self.metrics);
-                connection.send_command(SessionCommand::Refused(*why));
-            }
+            Effect::Refuse { why, .. } => connection.send_command(SessionCommand::Refused(*why)),
             // Drop the signal. Otherwise a neighbour could overflow a slow reader's buffer and end
             // its session.
             Effect::Signal(_) if connection.is_congested() => {
@@ -215,28 +228,22 @@ impl Outbox {
                 self.metrics.v2_signals.with_label_values(&["delivered"]).inc();
                 let signal =
                     ServerMessage::Signal { part: *part, link: link.0, data, near: *vicinity };
-                self.count_overflow(connection.send(&signal.encode(), AfterSend::Stay));
+                connection.send(&signal.encode(), AfterSend::Stay);
             }
             // These answer a stored CONNECT without keys, which no session here proposes.
             Effect::EncryptionRequired(_) | Effect::IdentityRequired(_) => {}
-            Effect::Room(_, notice) => self.count_overflow(self.send_notice(connection, notice)),
+            Effect::Room(_, notice) => self.send_notice(connection, notice),
         }
     }
 
-    fn count_overflow(&self, sent: Result<(), Overflow>) {
-        if sent.is_err() {
-            Rejection::SlowReader.count(&self.metrics);
-        }
-    }
-
-    fn send_notice(&self, connection: &Connection, notice: &RoomNotice) -> Result<(), Overflow> {
+    fn send_notice(&self, connection: &Connection, notice: &RoomNotice) {
         if let RoomNotice::Done { result, .. } = notice {
             let outcome = result.map_or_else(|why| why.as_str(), |_| "done");
             self.metrics.room_requests.with_label_values(&[outcome]).inc();
         }
         let (bytes, code) = encode_notice(notice);
         code.inspect(|code| self.metrics.v2_errors.with_label_values(&[code]).inc());
-        connection.send(&bytes, if code.is_some() { AfterSend::Close } else { AfterSend::Stay })
+        connection.send(&bytes, if code.is_some() { AfterSend::Close } else { AfterSend::Stay });
     }
 
     /// Queues a signal from a member that need not be a neighbour, behind all other messages.
@@ -312,6 +319,10 @@ impl Registration {
 
     pub(super) fn outbox(&self) -> Arc<Outbox> {
         Arc::clone(&self.outbox)
+    }
+
+    pub(super) fn refusals(&self) -> &RefusalLog {
+        &self.outbox.refusals
     }
 
     pub(super) fn certifier(&self) -> &Certifier {

@@ -22,7 +22,12 @@ pub(crate) struct RoomOptions {
 impl RoomOptions {
     /// Returns the claims of a token that is valid here and now.
     pub(crate) fn verify(&self, token: &str) -> Result<AccessClaims, AccessRefusal> {
-        let claims = self.keys.verify(token, self.audience.as_deref())?;
+        self.check(self.keys.open(token)?)
+    }
+
+    /// Returns signed claims if they are valid here and now.
+    pub(super) fn check(&self, claims: AccessClaims) -> Result<AccessClaims, AccessRefusal> {
+        claims.check(self.audience.as_deref(), clock::unix_milliseconds())?;
         if self.requires_audience { claims.require_audience() } else { Ok(claims) }
     }
 

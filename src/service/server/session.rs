@@ -54,7 +54,7 @@ use crate::{
     },
     net::directory::Directory,
     registry::{
-        AfterSend, Command, Refusal, Registry,
+        AfterSend, Command, Registry,
         queue::{Claim, Queued},
     },
     relay::framing::opens_turn,
@@ -120,6 +120,10 @@ pub(super) struct Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        // A fault ends the session, whichever of its stages has read the frame.
+        if let Some(fault) = self.connection.web().fault() {
+            self.reject(Rejection::Frame(fault));
+        }
         if let Some(labels) = self.labels {
             self.server.counters.end(labels);
         }
@@ -138,6 +142,8 @@ enum SessionStage {
     Turn(Vec<u8>),
     /// Switching to WebSocket, with the bytes received so far.
     Upgrade(Vec<u8>),
+    /// The client speaks TLS, which this instance does not offer.
+    TlsOff,
     /// Finished.
     Closed,
 }
@@ -209,6 +215,7 @@ impl Session {
                         true => SessionStage::Reading,
                         false => SessionStage::Closed,
                     },
+                    SessionStage::TlsOff => return Box::pin(self.refuse_tls()).await,
                     SessionStage::Closed => return,
                 };
             }
@@ -255,11 +262,15 @@ impl Session {
         }
     }
 
-    /// Detects TURN or HTTP from a stream's first bytes, and returns the stage that handles it.
+    /// Detects TLS, TURN or HTTP from a stream's first bytes, and returns the stage for it.
     /// Returns `Some(None)` for any other stream, and `None` if more bytes are needed to tell.
     fn other_protocol(&self, bytes: &[u8]) -> Option<Option<SessionStage>> {
         const GET: &[u8] = b"GET ";
         let bytes = &bytes[proxy::header_length(bytes).unwrap_or_default()..];
+        // A handshake record that holds a ClientHello (RFC 8446, 5.1 and 4).
+        if matches!(bytes, [22, 3, _, _, _, 1, ..]) && self.server.options.borrow().tls.is_none() {
+            return Some(Some(SessionStage::TlsOff));
+        }
         if self.server.relay.as_ref().is_some_and(|relay| relay.is_on()) && opens_turn(bytes)? {
             return Some(Some(SessionStage::Turn(bytes.to_vec())));
         }
@@ -383,7 +394,7 @@ impl Session {
         match self.protocol {
             // A legacy client has no way to show a token.
             Protocol::Chain | Protocol::Repair if self.server.rooms.options().requires_token => {
-                Err(Rejection::Refused(Refusal::BadToken))
+                Err(Rejection::PlainWithoutToken)
             }
             Protocol::Chain => {
                 ClientRequest::connect(object, session, from, policy, &self.server.chain)
@@ -470,6 +481,10 @@ impl Session {
             }
             // The client could delay a graceful close, and its file descriptor is needed.
             SessionCommand::Broken | SessionCommand::Evict => Next::Lost,
+            SessionCommand::Overflowed => {
+                self.reject(Rejection::SlowReader);
+                Next::Lost
+            }
             // A client that was refused after its FIN cannot send another request.
             SessionCommand::Sent(AfterSend::Close)
             | SessionCommand::Release(_)
@@ -597,11 +612,5 @@ impl Session {
         let labels = SessionLabels { protocol, is_tls: self.connection.stream().is_tls() };
         self.server.counters.start(labels);
         self.labels = Some(labels);
-    }
-
-    pub(super) fn reject(&self, rejection: Rejection) {
-        let reason = rejection.as_str();
-        log::debug!(reason, "rejected");
-        rejection.count(&self.server.metrics);
     }
 }

@@ -1,15 +1,27 @@
 //! The WebSocket handshake of a session on the chain port.
 
+use std::time::Duration;
+
+use tokio::time::timeout;
 use tungstenite::{
     handshake::{
         machine::TryParse as _,
         server::{Request, create_response, write_response},
     },
-    http::{HeaderValue, header::CONNECTION},
+    http::{
+        HeaderValue,
+        header::{CONNECTION, ORIGIN},
+    },
 };
 
 use super::{Protocol, Rejection, reader::RequestReader, session::Session, web::WebRefusal};
 use crate::{base::limits::WEBSOCKET_HANDSHAKE_TIMEOUT, wire::WireError};
+
+/// How long a refused page has for its CONNECT, which tells the operator who it is.
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The most bytes of an origin that are kept for the record of a refusal.
+const ORIGIN_BYTES_MAX: usize = 128;
 
 /// The response to an HTTP request without a valid upgrade, such as from a misconfigured proxy or
 /// from a person who opens the port in a browser.
@@ -47,21 +59,42 @@ impl Session {
             return false;
         }
         let peer = self.permit.from();
-        let admitted = self.server.web.borrow().admit(request.headers(), peer);
+        let (admitted, client) = {
+            let web = self.server.web.borrow();
+            let admitted = web.admit(request.headers(), peer);
+            (admitted, admitted.or_else(|_| web.client_address(request.headers(), peer)))
+        };
+        let origin = request.headers().get(ORIGIN).map(|origin| {
+            let text = String::from_utf8_lossy(origin.as_bytes());
+            text[..text.floor_char_boundary(ORIGIN_BYTES_MAX)].into()
+        });
         let (stream, is_proxied) = (self.connection.web(), admitted.is_ok_and(|it| it != peer));
-        stream.upgrade(&reader.unread()[length..], is_proxied, &self.server.metrics);
-        match admitted {
-            Ok(client) => self.permit.set_source(client),
-            // Refuse after the upgrade: a page's script cannot see the status of a failed
-            // handshake, but it sees a close frame.
-            Err(refusal) => {
-                let is_origin = matches!(refusal, WebRefusal::Origin | WebRefusal::NoOrigin);
-                self.reject(if is_origin { Rejection::Origin } else { Rejection::Proxy });
-                stream.refuse(refusal);
-                self.close(&mut |_| {}).await;
-            }
+        stream.upgrade(&reader.unread()[length..], is_proxied, origin, &self.server.metrics);
+        if let Ok(client) = client {
+            self.permit.set_source(client);
+        }
+        // Refuse after the upgrade: a page's script cannot see the status of a failed handshake,
+        // but it sees a close frame.
+        if let Err(refusal) = admitted {
+            self.refuse_web_page(refusal).await;
         }
         admitted.is_ok()
+    }
+
+    /// Reads the page's first message for the record only, and then sends the close frame. A
+    /// browser that has the close frame sends nothing more.
+    async fn refuse_web_page(&self, refusal: WebRefusal) {
+        let mut reader = RequestReader::new(Protocol::Chain);
+        // The outer timeout ends the wait, because it counts as no rejection of its own.
+        let first = self.read_until(&mut reader, Duration::MAX, RequestReader::next_object);
+        if let Ok(Some(Ok(message))) = timeout(INTRODUCTION_TIMEOUT, first).await {
+            self.note_applicant(&message);
+        }
+        self.reject(Rejection::Web(refusal));
+        self.connection.web().refuse(refusal);
+        if self.permit.is_held() {
+            self.close(&mut |_| {}).await;
+        }
     }
 }
 

@@ -222,7 +222,7 @@ impl StateMachine {
         let index = entry.log_id.index;
         let mut outcome = apply_to(registry, at, entry);
         self.feed.append(index, &mut outcome);
-        history.record_room_refusals(&outcome.deferred);
+        history.record_departures(std::mem::take(&mut outcome.departures));
         history.record(registry.now(), index, &outcome.notes);
         *applied_at = clock::now();
         let changed = points.follow(index, registry);

@@ -182,6 +182,7 @@ impl Cluster {
             disk: pulses,
             proposals: StallMonitor::default(),
             ticker: Ticker::begin(),
+            refusals: None,
             metrics,
         };
         Ok(Started { cluster, service })

@@ -13,10 +13,13 @@ use openraft::{
 
 use super::{AppendEntriesResponse, Response, RpcRequest};
 use crate::{
-    base::ids::{Incarnation, InstanceId, Part, SessionId, StoreId},
+    base::ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Source, StoreId},
     cluster::rpc::{Change, SignalBatch, WrittenEntry},
     golden::Page,
-    registry::{AddressedSignal, BatchId, Command, LinkSignal, Serial, Verdict},
+    registry::{
+        AddressedSignal, BatchId, Command, LinkSignal, Player, Serial, Verdict,
+        query::search::{FoundRefusal, RefusalFacts},
+    },
     storage::raft_types::{Entry, LogId, Member, TypeConfig, Vote},
 };
 
@@ -39,6 +42,19 @@ fn entries() -> AppendEntriesRequest<TypeConfig> {
     }
 }
 
+fn refusal() -> FoundRefusal {
+    let player = Player {
+        room: Some(ChainName("blue".into())),
+        name: "Ada".into(),
+        user: Some("u-7".into()),
+        ..Player::at(Source::of([192, 0, 2, 1].into()))
+    };
+    let (origin, message) = (Some("https://a.example".into()), Some("spam".to_owned()));
+    let (reason, text) = ("banned".to_owned(), "a cause".to_owned());
+    let facts = RefusalFacts { player, origin, reason, text, message };
+    FoundRefusal { facts, count: 2, ago_ms: 300 }
+}
+
 #[test]
 fn golden_bytes_of_requests() {
     let vote = Vote::new(7, 2);
@@ -59,6 +75,7 @@ fn golden_bytes_of_requests() {
         ("change-leader", RpcRequest::Change(Change::TransferLeader(None))),
         ("change-upgrade", RpcRequest::Change(Change::Upgrade)),
         ("digests", RpcRequest::Digests),
+        ("refusals", RpcRequest::Refusals("ada".to_owned())),
     ];
     let mut page = Page::open("requests.txt");
     for (name, request) in &requests {
@@ -107,6 +124,7 @@ fn golden_bytes_of_responses() {
         ("snapshot", Response::Snapshot(SnapshotResponse::new(vote))),
         ("vote", Response::Vote(VoteResponse::new(vote, Some(log_id(9)), true))),
         ("changed", Response::Changed("a sentence".to_owned())),
+        ("refusals", Response::Refusals(vec![refusal()])),
     ];
     let mut page = Page::open("responses.txt");
     for (name, response) in &responses {

@@ -17,7 +17,9 @@ use crate::{
         AppendEntriesResponse, VoteRequest,
         hello::{Known, PeerFacts},
     },
-    registry::{AddressedSignal, BatchId, Command, LinkSignal, Verdict},
+    registry::{
+        AddressedSignal, BatchId, Command, LinkSignal, Verdict, query::search::FoundRefusal,
+    },
     storage::{
         Digests, raft_codec,
         raft_types::{Member, TypeConfig, Vote},
@@ -125,6 +127,10 @@ pub enum RpcRequest {
     /// Signals between clients. It has no response.
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
+    /// Requests the refusals that match an operator's search. Only an instance that supports rules
+    /// version 16 may be asked. The variant has no `Only`, because a release that gets a message of
+    /// a newer version exits.
+    Refusals(String),
     /// Asks the leader to write a mark. It belongs to the fictitious rules version 17 of test
     /// builds.
     #[cfg(feature = "test-rules")]
@@ -158,6 +164,8 @@ pub enum Response {
     Announced(PeerFacts),
     /// The digests of the responder's registry.
     Digests(Digests),
+    /// The responder's refusals that match a search.
+    Refusals(Vec<FoundRefusal>),
 }
 
 impl RpcRequest {
@@ -174,6 +182,7 @@ impl RpcRequest {
             | Self::Change(_)
             | Self::Announce(_)
             | Self::Digests
+            | Self::Refusals(_)
             | Self::Signals(_) => return None,
             #[cfg(feature = "test-rules")]
             Self::Mark(mark) => return Some(mark.by),

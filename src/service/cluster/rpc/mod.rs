@@ -32,4 +32,4 @@ pub use hello::PeerRefusal;
 pub use link::{CallError, Link, PendingAnswer};
 pub use message::{BootstrapAnswer, Change, Response, RpcRequest, SignalBatch, WrittenEntry};
 pub use raft::{AppendEntriesResponse, VoteRequest};
-pub use typed::{AskDigests, Introduce, Question};
+pub use typed::{AskDigests, AskRefusals, Introduce, Question};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{BootstrapAnswer, CallError, Change, Link, Response, RpcRequest, hello::PeerFacts};
-use crate::storage::Digests;
+use crate::{registry::query::search::FoundRefusal, storage::Digests};
 
 /// A request with one kind of answer.
 pub trait Question: Sized {
@@ -88,5 +88,21 @@ impl Question for AskDigests {
 
     fn answer(response: Response) -> Option<Digests> {
         if let Response::Digests(digests) = response { Some(digests) } else { None }
+    }
+}
+
+/// A request for the refusals of another instance that match a text.
+#[derive(Clone, Debug)]
+pub struct AskRefusals(pub String);
+
+impl Question for AskRefusals {
+    type Answer = Vec<FoundRefusal>;
+
+    fn request(self) -> RpcRequest {
+        RpcRequest::Refusals(self.0)
+    }
+
+    fn answer(response: Response) -> Option<Self::Answer> {
+        if let Response::Refusals(found) = response { Some(found) } else { None }
     }
 }

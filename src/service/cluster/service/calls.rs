@@ -1,5 +1,5 @@
 //! Handles the requests that may run concurrently: votes, heartbeats, forwarded proposals,
-//! membership changes, digests and signals.
+//! membership changes, digests, searches and signals.
 
 use std::{pin::pin, time::Duration};
 
@@ -231,6 +231,9 @@ impl Service {
                 changed.carry_out(change).await.map_or_else(failed, Response::Changed)
             }
             RpcRequest::Digests => Response::Digests(self.options.view.digests()),
+            RpcRequest::Refusals(text) => {
+                Response::Refusals(self.refusals.as_ref().map_or_default(|it| it.matching(&text)))
+            }
         }
     }
 }

@@ -26,6 +26,7 @@ use super::{
     identity::handshaker::{HandshakeError, Handshaker, VerifiedPeer},
     liveness::lease::LeaderLease,
     membership::upgrade::Upgrades,
+    refusals::RefusalSource,
     replication::{
         leader_state::LeaderState, network::MemberNetwork, proposer::EntryWriter,
         signals::SignalQueue,
@@ -87,6 +88,7 @@ pub struct Service {
     pub(super) options: ServiceOptions,
     connections: OpenConnections,
     signals: Option<SignalQueue>,
+    refusals: Option<Arc<dyn RefusalSource>>,
     leader_state: Arc<LeaderState>,
     snapshots: SnapshotReceiver,
 }
@@ -135,12 +137,18 @@ impl Service {
     pub fn new(options: ServiceOptions) -> Self {
         let snapshots = SnapshotReceiver::new(&options);
         let connections = OpenConnections::default();
-        Self { options, connections, signals: None, leader_state: Arc::default(), snapshots }
+        let (signals, refusals, leader_state) = Default::default();
+        Self { options, connections, signals, refusals, leader_state, snapshots }
     }
 
     /// Shares the state of this instance's writer with the changes that other instances forward.
     pub(super) fn with_leader_state(self, state: Arc<LeaderState>) -> Self {
         Self { leader_state: state, ..self }
+    }
+
+    /// Answers the searches of other instances from this source. Without one, nothing matches.
+    pub(super) fn with_refusals(self, source: Arc<dyn RefusalSource>) -> Self {
+        Self { refusals: Some(source), ..self }
     }
 
     /// Passes the signals of other instances to this queue. Without a queue, they are dropped.

@@ -1,7 +1,11 @@
 //! Clusters whose rules are too old to serve under, and peers whose release is too old.
 
 use super::*;
-use crate::{base::ids::HistoryId, cluster::rpc::PeerRefusal, registry::Registry};
+use crate::{
+    base::ids::HistoryId,
+    cluster::{refusals::Unanswered, rpc::PeerRefusal},
+    registry::Registry,
+};
 
 fn rules(instance: &Instance) -> Rules {
     instance.view().read(Registry::rules)
@@ -114,4 +118,21 @@ async fn an_instance_of_a_release_before_rules_13_is_refused_and_told_why() {
     three[0].write(vec![add_peer(1)]).await;
     seconds(5.0).await;
     assert_eq!((three[1].peers(), old.peers()), (1, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_search_does_not_ask_an_earlier_release_and_waits_two_seconds_for_a_silent_instance() {
+    runtime::follow_seed(77);
+    let (wires, ids) = (Wires::default(), [1, 2, 3, 4, 5]);
+    let mut five = cluster_at(Rules::V13, &wires, &ids).await;
+    upgrade_last(&mut five, &wires, &ids).await;
+    upgrade_last(&mut five, &wires, &ids).await;
+    until("both serve", || five[..2].iter().all(Instance::serves)).await;
+    wires.silence(InstanceId(3));
+    let start = clock::now();
+    let answers = five[0].find_refusals("ada").await;
+    assert!(clock::now() - start <= Duration::from_millis(2001));
+    let answers = Vec::from_iter(answers.into_iter().map(|(id, answer)| (id.0, answer.err())));
+    let (old, late) = (Some(Unanswered::OldRelease), Some(Unanswered::Late));
+    assert_eq!(answers, [(4, None), (1, old), (2, old), (3, late), (5, None)]);
 }

@@ -1,8 +1,8 @@
 //! The response of `GET /api/v1/find?text=TEXT`, which searches for players.
 //!
-//! `text` has 1 to 256 bytes, and matches part of a name or a user in any case, an id such as
-//! `n17`, an IP address, an `IP:PORT`, or a room's whole name. Any other length gets 400. The route
-//! needs the same rights as the status page, and waits at most 2 s for the other instances.
+//! `text` has 1 to 256 bytes, and matches part of a name, a user or an origin in any case, an id
+//! such as `n17`, an IP address, an `IP:PORT`, or a room's whole name. Any other length gets 400.
+//! The route needs the rights of the status page, and waits at most 2 s for the other instances.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -37,7 +37,7 @@ pub struct Finding {
     /// it named one.
     #[schema(required)]
     pub room: Option<String>,
-    /// The member's id, such as `n17`; null for a refusal and for a plain JSON client.
+    /// The client's id, such as `n17`; null if it was refused before it had joined.
     #[schema(required)]
     pub id: Option<String>,
     /// The name that it chose, which is not verified; null if it has none.
@@ -46,7 +46,7 @@ pub struct Finding {
     /// The user that its access token names, if the token's signature was valid.
     #[schema(required)]
     pub user: Option<String>,
-    /// The IP address that it connected from. Of an IPv6 member, only the /64 is known.
+    /// The IP address that it connected from. Of an IPv6 address, it is the /64.
     pub address: String,
     /// Its head socket, for `/api/v1/explain` and the `around` of `/api/v1/chain`; null for a
     /// refusal.
@@ -69,7 +69,7 @@ pub struct Finding {
     /// The reason that the host, a moderator or an operator gave for a removal or a ban.
     #[schema(required)]
     pub message: Option<String>,
-    /// Where it is, or when and why it left or was refused, as sentences for people that follow the
-    /// player's name. They contain no text of a client but the room's name. The wording may change.
+    /// Where it is, or when and why it left or was refused, as sentences for people. They quote
+    /// nothing of a client but the names of rooms. The wording may change.
     pub says: String,
 }

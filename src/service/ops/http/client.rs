@@ -125,18 +125,11 @@ impl PendingRequest {
     }
 }
 
-/// Returns why a client left or was cut off.
+/// Returns why a client was cut off.
 pub(super) fn describe_cause(cause: Cause) -> &'static str {
     match cause {
-        Cause::Forgotten => {
-            "its retention expired, it was removed or replaced, or an operator dropped its room"
-        }
-        Cause::Left => "it announced that it was leaving",
+        Cause::Forgotten | Cause::Left | Cause::MadeRoom | Cause::Replaced => "it was removed",
         Cause::Lost => "its neighbours reported it lost",
-        Cause::MadeRoom => {
-            "it was evicted because the registry was full or its source had reached its quota"
-        }
-        Cause::Replaced => "its source registered one of its sockets in another pair",
         Cause::Silent => {
             "it was unresponsive for the grace period (--gather) while clients on both sides \
              waited"

@@ -17,6 +17,7 @@ mod client;
 mod connections;
 mod errors;
 mod explain;
+mod find;
 mod join_policy;
 mod json;
 mod openapi;
@@ -130,7 +131,7 @@ pub struct HttpSources {
     readiness: watch::Receiver<Readiness>,
     backend: Arc<dyn Backend>,
     replica: Option<RegistryView>,
-    /// The source of the warnings in `/readyz?verbose`.
+    /// The source of the warnings in `/readyz?verbose`, and of the refusals that a search finds.
     cluster: Option<Cluster>,
     rooms: watch::Receiver<RoomOptions>,
     watches: watch_stream::WatchLimits,
@@ -282,6 +283,7 @@ fn route_table() -> Vec<ApiRoute> {
         backup::routes(),
         chains::routes(),
         explain::routes(),
+        find::routes(),
         join_policy::routes(),
         openapi::routes(),
         page::routes(),

@@ -1,21 +1,44 @@
-//! A bounded in-memory log of recent events, for `explain`. It is not replicated state: each
-//! instance records the events of the entries that it has applied.
+//! Bounded in-memory logs of recent events and departures, for `explain` and `room find`. They are
+//! not replicated state: each instance records what the entries that it has applied brought about.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
-    base::ids::{Endpoint, SessionId, Timestamp},
-    registry::{Effect, Registry, RegistryEvent, RoomNotice},
+    base::ids::{Endpoint, Timestamp},
+    registry::{PlayerDeparture, Registry, RegistryEvent},
 };
+
+/// An instance remembers this many departures, in about 8 MiB. It forgets them in batches.
+const DEPARTURES_MAX: usize = 32_768;
+const DEPARTURE_BATCH: usize = 128;
 
 /// The most recent events, in a ring buffer.
 #[derive(Clone, Debug)]
 pub struct EventLog {
     events: VecDeque<Event>,
-    /// The notices with which rooms have refused or ended sessions. They say more than the
-    /// `Refusal` of the event.
-    room_refusals: VecDeque<(SessionId, RoomNotice)>,
+    pub(super) departures: DepartureLog,
     capacity: usize,
+}
+
+/// The most recent departures, in batches that a clone shares. They are kept apart from the events,
+/// of which every join causes several, so that they reach further back.
+#[derive(Clone, Debug, Default)]
+pub(super) struct DepartureLog(VecDeque<Arc<Vec<PlayerDeparture>>>);
+
+impl DepartureLog {
+    fn push(&mut self, departure: PlayerDeparture) {
+        if let Some(batch) = self.0.back_mut().filter(|it| it.len() < DEPARTURE_BATCH) {
+            return Arc::make_mut(batch).push(departure);
+        }
+        if self.0.len() >= DEPARTURES_MAX / DEPARTURE_BATCH {
+            self.0.pop_front();
+        }
+        self.0.push_back(Arc::new(vec![departure]));
+    }
+
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = &PlayerDeparture> {
+        self.0.iter().flat_map(|batch| batch.iter()).rev()
+    }
 }
 
 /// A consistent view of the registry and its event log.
@@ -45,25 +68,12 @@ pub struct Event {
 impl EventLog {
     /// Creates a log that keeps this many events.
     pub fn new(capacity: usize) -> Self {
-        Self { events: VecDeque::new(), room_refusals: VecDeque::new(), capacity }
+        Self { events: VecDeque::new(), departures: DepartureLog::default(), capacity }
     }
 
-    /// Remembers the notices of an entry that end a session.
-    pub(crate) fn record_room_refusals(&mut self, effects: &[Effect]) {
-        for effect in effects {
-            if let Effect::Room(session, notice) = effect
-                && !matches!(notice, RoomNotice::Done { .. } | RoomNotice::Removed(_))
-            {
-                if self.room_refusals.len() >= self.capacity {
-                    self.room_refusals.pop_front();
-                }
-                self.room_refusals.push_back((*session, notice.clone()));
-            }
-        }
-    }
-
-    pub(crate) fn room_refusal(&self, session: SessionId) -> Option<&RoomNotice> {
-        self.room_refusals.iter().rfind(|(of, _)| *of == session).map(|(_, notice)| notice)
+    /// Appends the departures of a log entry.
+    pub(crate) fn record_departures(&mut self, departures: Vec<PlayerDeparture>) {
+        departures.into_iter().for_each(|departure| self.departures.push(departure));
     }
 
     /// Appends the events of a log entry. When the log is full, the oldest events are dropped.
@@ -101,7 +111,28 @@ impl EventLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::registry::EventKind;
+    use crate::{
+        base::ids::Source,
+        registry::{DepartureCause, EventKind, Player},
+    };
+
+    #[test]
+    fn departures_are_bounded_and_a_clone_keeps_its_own() {
+        let player = Player::at(Source::of([10, 0, 0, 1].into()));
+        let departure = |at| PlayerDeparture {
+            at: Timestamp(at as u64),
+            player: player.clone(),
+            cause: DepartureCause::Left,
+        };
+        let ends = |log: &DepartureLog| {
+            [log.newest_first().last(), log.newest_first().next()].map(|it| it.unwrap().at.0)
+        };
+        let mut history = EventLog::new(3);
+        history.record_departures((0..DEPARTURES_MAX - 1).map(departure).collect());
+        let clone = history.departures.clone();
+        history.record_departures((DEPARTURES_MAX - 1..=DEPARTURES_MAX).map(departure).collect());
+        assert_eq!([ends(&clone), ends(&history.departures)], [[0, 32_766], [128, 32_768]]);
+    }
 
     #[test]
     fn the_log_drops_its_oldest_event_and_filters_by_socket() {

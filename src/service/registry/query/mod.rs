@@ -4,4 +4,5 @@ pub(super) mod event_log;
 mod identity;
 mod links;
 pub(super) mod presence;
+pub(crate) mod search;
 pub(super) mod window;

@@ -11,8 +11,8 @@ use super::members::FAILOVER_GRACE_MS;
 use crate::{
     base::{ids::ChainName, limits::PRESENCE_WALK_MAX},
     registry::{
-        BoundKeys, CheckedSignIn, Client, DepartureReason, Grants, ProgramRun, Refusal, Registry,
-        RoomNotice, SecretHash, Serial, SignIn, TokenAccess,
+        BoundKeys, CheckedSignIn, Client, DepartureCause, Grants, ProgramRun, RefusalCause,
+        Registry, RoomNotice, SecretHash, Serial, SignIn, TokenAccess,
     },
 };
 
@@ -142,9 +142,13 @@ impl Registry {
     }
 
     /// Refuses a newcomer if the chain already has as many members as its access token allows.
-    pub(super) fn size_refusal(&self, chain: &ChainName, access: &TokenAccess) -> Option<Refusal> {
+    pub(super) fn size_refusal(
+        &self,
+        chain: &ChainName,
+        access: &TokenAccess,
+    ) -> Option<RefusalCause> {
         let TokenAccess::Granted { size: Some(size), .. } = access else { return None };
-        (self.member_count(chain) >= *size).then_some(Refusal::ChainFull)
+        (self.member_count(chain) >= *size).then_some(RefusalCause::TokenLimit)
     }
 
     pub(crate) fn member_count(&self, chain: &ChainName) -> u64 {
@@ -174,7 +178,7 @@ impl Registry {
         let (user, grants) = holder.unzip();
         let is_other = self.user_of(client).zip(user).is_some_and(|(old, new)| old != new);
         if is_other {
-            self.end_membership(client, DepartureReason::Restarted);
+            self.end_membership(client, DepartureCause::Restarted);
         }
         self.edit_attributes(client, |attributes| {
             attributes.user = user.cloned().or(attributes.user.take());

@@ -11,7 +11,7 @@ use std::iter::successors;
 
 use crate::{
     base::ids::{Part, Timestamp},
-    registry::{Account, DepartureReason, Notification, Registry, Serial},
+    registry::{Absence, Account, DepartureCause, Notification, Registry, Serial},
 };
 
 /// How many clients beyond a reported client are told to check their links.
@@ -30,7 +30,7 @@ impl Registry {
                 self.keep_away_until(client, self.now().plus_ms(grace_ms.into()));
                 self.announce_update(client);
             }
-            None => self.end_membership(client, DepartureReason::Silent),
+            None => self.end_absent_membership(client),
         }
     }
 
@@ -40,8 +40,20 @@ impl Registry {
     pub(super) fn time_out_away_member(&mut self, client: Serial) {
         match self.dataset.meta.recovery_until.filter(|end| self.now() < *end) {
             Some(end) => self.keep_away_until(client, end),
-            None => self.end_membership(client, DepartureReason::Silent),
+            None => self.end_absent_membership(client),
         }
+    }
+
+    fn end_absent_membership(&mut self, client: Serial) {
+        let how = if self.session_of(client).is_some() {
+            Absence::Unresponsive
+        } else if self.client(client).is_some_and(|it| self.is_current_incarnation(it.session)) {
+            Absence::Disconnected
+        } else {
+            Absence::InstanceGone
+        };
+        let grace_ms = self.account_of(client).and_then(Account::own_grace_ms).unwrap_or_default();
+        self.end_membership(client, DepartureCause::Absent { how, grace_ms });
     }
 
     fn keep_away_until(&mut self, client: Serial, end: Timestamp) {

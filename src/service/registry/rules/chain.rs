@@ -9,8 +9,8 @@ use std::{collections::BTreeSet, sync::Arc};
 use crate::{
     base::ids::{ChainName, HeadAddr, Part, SessionId, Socket, Source, TailAddr},
     registry::{
-        AfterSend, Cause, ChainKey, ChainKind, Client, CloseReason, DepartureReason, EventKind,
-        LinkedBy, Message, Parting, Past, PendingRef, Record, Refusal, Registry, RegistryEvent,
+        AfterSend, ChainKey, ChainKind, Client, CloseReason, DepartureCause, EventKind, LinkedBy,
+        Message, Parting, Past, PendingRef, Player, Record, RefusalCause, Registry, RegistryEvent,
         Request, Rules, Serial, Side, index::path::Chain, policy::SHORT_LINK_V2_MS,
         record::LinkFailure,
     },
@@ -26,12 +26,16 @@ impl Registry {
         head: &HeadAddr,
         tail: &TailAddr,
     ) {
-        let sockets = [Some(&head.0), Some(&tail.0)];
+        let player = || Player {
+            room: Some(chain.clone()),
+            sockets: [Some(head.0.endpoint()), Some(tail.0.endpoint())],
+            ..Player::at(source)
+        };
         let holders = [head.0.endpoint(), tail.0.endpoint()]
             .map(|endpoint| self.find(endpoint).map(|(serial, _)| serial));
         for holder in holders.into_iter().flatten() {
             if !self.owns(source, holder) && !self.yields_sockets_to(holder, source) {
-                return self.refuse(session, Refusal::NotOwner, sockets);
+                return self.refuse(session, player(), RefusalCause::NotOwner);
             }
         }
         if let Some(known) = holders[0].filter(|serial| {
@@ -45,8 +49,8 @@ impl Registry {
         }) {
             return self.resume(known, session);
         }
-        if self.bars_legacy(chain) {
-            return self.refuse(session, Refusal::BadToken, sockets);
+        if let Some(cause) = self.legacy_refusal(chain) {
+            return self.refuse(session, player(), cause);
         }
         let kind = if self.rules().separates_kinds() {
             ChainKind::Plain
@@ -64,7 +68,7 @@ impl Registry {
             partners = [&tail.0, &head.0].map(|socket| self.partner_by_id(socket, source));
         }
         for holder in replaced {
-            self.forget_client(holder, Cause::Replaced, Some(session));
+            self.forget_client(holder, DepartureCause::SocketTaken, Some(session));
         }
         // Two unknown sockets with the same repair id may have been paired, and now turn out to
         // belong to this one client. A client must not be its own partner.
@@ -261,8 +265,8 @@ impl Registry {
     pub(in crate::registry) fn drop_clients(&mut self, chain: &ChainName) {
         let clients = self.index.chains.of_room(chain).flat_map(|known| known.clients.iter());
         for client in clients.collect::<Vec<_>>() {
-            self.end_membership(client, DepartureReason::Removed);
-            self.forget_client(client, Cause::Forgotten, None);
+            self.end_membership(client, DepartureCause::RoomDropped);
+            self.forget_client(client, DepartureCause::RoomDropped, None);
         }
         self.clear_room(chain);
     }
@@ -271,17 +275,17 @@ impl Registry {
     pub(in crate::registry) fn forget_client(
         &mut self,
         serial: Serial,
-        cause: Cause,
+        cause: DepartureCause,
         session: Option<SessionId>,
     ) {
-        let (why, departure) = match cause {
-            Cause::Forgotten => (CloseReason::Expired, DepartureReason::Silent),
-            Cause::Left => (CloseReason::Left, DepartureReason::Left),
-            Cause::Lost | Cause::MadeRoom | Cause::Replaced | Cause::Silent => {
-                (CloseReason::TakenOut, DepartureReason::Removed)
-            }
+        let why = if cause == DepartureCause::Left {
+            CloseReason::Left
+        } else if matches!(cause, DepartureCause::Evicted { .. } | DepartureCause::SocketTaken) {
+            CloseReason::TakenOut
+        } else {
+            CloseReason::Expired
         };
-        for session in self.take_out(serial, cause, departure, session) {
+        for session in self.take_out(serial, cause, session) {
             self.release(session, why);
         }
     }
@@ -290,8 +294,7 @@ impl Registry {
     pub(super) fn take_out(
         &mut self,
         serial: Serial,
-        cause: Cause,
-        departure: DepartureReason,
+        cause: DepartureCause,
         session: Option<SessionId>,
     ) -> Vec<SessionId> {
         for part in [Part::Tail, Part::Head] {
@@ -305,8 +308,8 @@ impl Registry {
         let mut sessions: Vec<SessionId> = asks.map(|ask| ask.session).collect();
         sessions.extend(self.session_of(serial));
         sessions.dedup();
-        self.note_client(serial, session, EventKind::TakenOut(cause));
-        self.remove_client(serial, departure);
+        self.note_client(serial, session, EventKind::TakenOut(cause.clone()));
+        self.remove_client(serial, cause);
         sessions
     }
 }

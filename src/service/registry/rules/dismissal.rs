@@ -9,7 +9,7 @@ use crate::{
         ids::{ChainName, SessionId},
         limits::REMOVALS_MAX,
     },
-    registry::{Cause, DepartureReason, Registry, RoomNotice, Serial},
+    registry::{DepartureCause, Registry, RoomNotice, Serial},
 };
 
 impl Registry {
@@ -29,7 +29,7 @@ impl Registry {
         for &client in &clients {
             let session = self.session_of(client);
             let Some(notice) = remember(self, client) else { continue };
-            self.take_out(client, Cause::Forgotten, DepartureReason::Removed, None);
+            self.take_out(client, DepartureCause::Dismissed(Box::new(notice.clone())), None);
             if let Some(session) = session {
                 self.notify(session, notice);
             }

@@ -3,7 +3,7 @@
 
 use crate::{
     base::ids::ChainName,
-    registry::{BoundKeys, Certification, DepartureReason, Registry, Serial},
+    registry::{BoundKeys, Certification, DepartureCause, Registry, Serial},
 };
 
 impl Registry {
@@ -23,7 +23,7 @@ impl Registry {
         }
         let has_restarted = self.account_of(client).is_some_and(|it| it.is_restarted_by(new));
         if has_restarted {
-            self.end_membership(client, DepartureReason::Restarted);
+            self.end_membership(client, DepartureCause::Restarted);
         }
         self.edit_account(client, |account| account.keys = new.map(Box::new));
         self.announce_update(client);

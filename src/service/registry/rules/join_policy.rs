@@ -8,8 +8,8 @@
 use crate::{
     base::{ids::ChainName, limits::TERMS_MAX},
     registry::{
-        BoundKeys, Cause, ChainKind, JoinPolicy, Record, Refusal, Registry, RoomNotice, Serial,
-        SignIn,
+        BoundKeys, ChainKind, DepartureCause, JoinPolicy, Record, RefusalCause, Registry,
+        RoomNotice, Serial, SignIn,
     },
 };
 
@@ -54,7 +54,7 @@ impl Registry {
                 registry.remember_displacement(client, false);
                 Some(RoomNotice::TokenChanged)
             });
-            plain.into_iter().for_each(|it| self.forget_client(it, Cause::Forgotten, None));
+            plain.into_iter().for_each(|it| self.forget_client(it, DepartureCause::Barred, None));
         }
     }
 
@@ -122,7 +122,7 @@ impl Registry {
         keys: Option<BoundKeys>,
         is_counted: bool,
         has_user: bool,
-    ) -> Option<Refusal> {
+    ) -> Option<RefusalCause> {
         let terms = self.terms_of(&request.chain);
         // A member is exempt, so that opening a room ends no membership. A restore ends them all,
         // so nobody returns into a room whose policy is missing from the backup.
@@ -131,28 +131,36 @@ impl Registry {
             && self.rules().refuses_unchecked_tokens()
             && !self.continues_membership(request, keys)
         {
-            return Some(Refusal::BadToken);
+            return Some(RefusalCause::TokenUnchecked);
         }
         let is_open = has_user || terms.map_or(!request.needs_terms, |it| it.token.is_none());
         if !is_open && terms.is_none_or(|terms| terms.token != request.token) {
-            return Some(Refusal::BadToken);
+            return Some(match (terms, request.token) {
+                (None, _) => RefusalCause::Unlisted,
+                (Some(_), None) => RefusalCause::TokenMissing,
+                (Some(_), Some(_)) => RefusalCause::TokenWrong,
+            });
         }
         let most = terms.and_then(|terms| terms.connected_max).filter(|_| !is_counted)?;
         let reserved = self.index.accounts.reserved_seats(&request.chain);
-        (self.connected(&request.chain) + reserved >= most).then_some(Refusal::ChainFull)
+        (self.connected(&request.chain) + reserved >= most).then_some(RefusalCause::PolicyLimit)
     }
 
-    /// Returns whether legacy clients may not join a room. A member's closing concerns only the
+    /// Returns why legacy clients may not join a room, if so. A member's closing concerns only the
     /// nodes, but a back end's or an operator's concerns everybody (rule 45).
-    pub(in crate::registry) fn bars_legacy(&self, chain: &ChainName) -> bool {
+    pub(in crate::registry) fn legacy_refusal(&self, chain: &ChainName) -> Option<RefusalCause> {
         let is_closed = if self.rules().separates_kinds() {
             self.room(chain).is_some_and(|room| room.is_held)
         } else {
             self.is_closed(chain)
         };
-        self.terms_of(chain).is_some_and(|terms| !terms.admits_legacy())
-            || is_closed
-            || chain.seats().is_some()
+        match self.terms_of(chain).filter(|terms| !terms.admits_legacy()) {
+            Some(terms) if terms.is_strict => Some(RefusalCause::Unidentified),
+            Some(terms) if terms.requires_encryption => Some(RefusalCause::Unencrypted),
+            Some(_) => Some(RefusalCause::PlainBarred),
+            None if is_closed => Some(RefusalCause::PlainClosed),
+            None => chain.seats().map(|_| RefusalCause::PlainSeatless),
+        }
     }
 
     /// Returns whether only clients with keys may join a chain.

@@ -10,8 +10,8 @@
 use crate::{
     base::ids::ChainName,
     registry::{
-        Account, ChainMembership, DepartureReason, MemberChange, ProbeState, Profile, Record,
-        Registry, Rules, Serial,
+        Account, ChainMembership, DepartureCause, DepartureReason, MemberChange, Player,
+        PlayerDeparture, ProbeState, Profile, Record, Registry, Rules, Serial,
     },
 };
 
@@ -81,7 +81,7 @@ impl Registry {
         new: &Profile,
     ) {
         if !old.is_same_program(new) {
-            self.end_membership(client, DepartureReason::Restarted);
+            self.end_membership(client, DepartureCause::Restarted);
             self.skip_earlier_farewells(client);
             // The old process was absent, although its membership may not have timed out yet.
             if self.rules().ends_hold_downs_of_crashed() {
@@ -136,22 +136,40 @@ impl Registry {
         self.probe_beyond(client);
     }
 
-    pub(in crate::registry) fn end_membership(&mut self, client: Serial, why: DepartureReason) {
-        if let Some(change) = self.account_of(client).and_then(|it| it.departure(why)) {
+    pub(in crate::registry) fn end_membership(&mut self, client: Serial, why: DepartureCause) {
+        if let Some(change) = self.account_of(client).and_then(|it| it.departure(why.reason())) {
+            self.note_departure(client, why);
             self.applied.member_changes.push(change);
             self.edit_account(client, |account| account.membership = None);
         }
     }
 
     /// Removes the records of a client, which ends its membership.
-    pub(in crate::registry) fn remove_client(&mut self, client: Serial, why: DepartureReason) {
-        let change = self.account_of(client).and_then(|it| it.departure(why));
+    pub(in crate::registry) fn remove_client(&mut self, client: Serial, why: DepartureCause) {
+        let change = self.account_of(client).and_then(|it| it.departure(why.reason()));
+        // A former member has left already, and the end of its record must not hide why.
+        if change.is_some() || !self.is_node(client) || matches!(why, DepartureCause::Dismissed(_))
+        {
+            self.note_departure(client, why);
+        }
         self.applied.member_changes.extend(change);
         if let Some(Record::Client(client)) = self.remove(client) {
             self.forget_answers_of(&client);
             self.update_room_retention(&client.chain);
             self.forget_unneeded_farewells(&client.chain);
         }
+    }
+
+    fn note_departure(&mut self, client: Serial, cause: DepartureCause) {
+        let at = self.now();
+        let departure = self.player(client).map(|player| PlayerDeparture { at, player, cause });
+        self.applied.departures.extend(departure);
+    }
+
+    /// Returns what an operator is shown of a client.
+    pub(crate) fn player(&self, client: Serial) -> Option<Player> {
+        let (account, user) = (self.account_of(client), self.user_of(client));
+        Some(Player::of_client((client, self.client(client)?), account, user))
     }
 
     /// Makes members of the clients that an upgrade finds running, in the order of joining.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::{
     base::ids::{Part, SessionId, Socket, Source},
     registry::{
-        AfterSend, Answer, Client, CloseReason, ConnectionState, DepartureReason, Ended, EventKind,
+        AfterSend, Answer, Client, CloseReason, ConnectionState, DepartureCause, Ended, EventKind,
         LinkedBy, Message, Parting, Past, PendingRef, PendingRequest, Record, Registry,
         RegistryEvent, Request, Rules, Serial, Side,
         policy::{OFFER_AFTER_RESET_MS, OFFER_MS},
@@ -373,7 +373,7 @@ impl Registry {
         }
         let leaves = |client: &Client| client.is_idle() && client.is_new();
         if self.client(serial).is_some_and(leaves) && self.session_of(serial).is_none() {
-            self.remove_client(serial, DepartureReason::Silent);
+            self.remove_client(serial, DepartureCause::NeverLinked);
         }
     }
 

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use crate::{
     base::ids::{Endpoint, Part, RepairId, SessionId, Socket, Source},
     registry::{
-        AfterSend, Caller, Client, Ended, EventKind, Message, Past, PendingRef, Record, Refusal,
-        Registry, RegistryEvent, Request, Serial, Side,
+        AfterSend, Caller, Client, Ended, EventKind, Message, Past, PendingRef, Player, Record,
+        RefusalCause, Registry, RegistryEvent, Request, Serial, Side,
     },
 };
 
@@ -28,7 +28,7 @@ impl Registry {
         if self.rules().separates_kinds()
             && self.find(orphan.endpoint()).is_some_and(is_kept_by_node)
         {
-            return self.refuse(session, Refusal::NotOwner, [Some(orphan), None]);
+            return self.refuse_repair(session, source, orphan);
         }
         let owned = self.find_owned(source, orphan);
         if let Some((serial, _)) = owned {
@@ -157,6 +157,11 @@ impl Registry {
         self.begin_request(serial, part, session, request);
     }
 
+    fn refuse_repair(&mut self, session: SessionId, source: Source, orphan: &Socket) {
+        let player = Player { sockets: [Some(orphan.endpoint()), None], ..Player::at(source) };
+        self.refuse(session, player, RefusalCause::NotOwner);
+    }
+
     /// Rule 13: an unknown socket waits for another socket with the same repair id, as in the
     /// original implementation.
     fn wait_as_caller(
@@ -170,7 +175,7 @@ impl Registry {
             Some((at, owner)) if owner == source => {
                 return self.move_request(at, session, Request::Reconnect(id.clone()));
             }
-            Some(_) => return self.refuse(session, Refusal::NotOwner, [Some(orphan), None]),
+            Some(_) => return self.refuse_repair(session, source, orphan),
             None => {}
         }
         self.admit_caller(source);

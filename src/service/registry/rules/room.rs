@@ -241,7 +241,7 @@ impl Registry {
             .extend(membership.map(|it| RoomChange { chain, rank: Some(it.rank) }));
     }
 
-    pub(super) fn notify(&mut self, session: SessionId, notice: RoomNotice) {
+    pub(in crate::registry) fn notify(&mut self, session: SessionId, notice: RoomNotice) {
         self.applied.deferred.push(Effect::Room(session, notice));
     }
 }

@@ -7,9 +7,7 @@ use std::sync::Arc;
 
 use crate::{
     base::ids::{ChainName, SessionId},
-    registry::{
-        Cause, DepartureReason, MatchOutcome, Registry, Removal, RoomNotice, Serial, SignIn,
-    },
+    registry::{DepartureCause, MatchOutcome, Registry, Removal, RoomNotice, Serial, SignIn},
 };
 
 /// A match examines at most this many offered rooms. It skips only rooms that have removed the
@@ -108,7 +106,7 @@ impl Registry {
         if let Some(client) = oldest.filter(|client| self.may_be_returning(*client)) {
             // Its player may be live and linked, so nobody is told to refuse it.
             let session = self.session_of(client);
-            self.take_out(client, Cause::Forgotten, DepartureReason::Removed, None);
+            self.take_out(client, DepartureCause::Dismissed(Box::new(RoomNotice::Displaced)), None);
             return session.into_iter().for_each(|it| self.notify(it, RoomNotice::Displaced));
         }
         self.dismiss(chain, Vec::from_iter(oldest), |registry, client| {

@@ -13,10 +13,10 @@ use super::members::DISCONNECTED_GRACE_MS;
 use crate::{
     base::ids::{ChainName, Part, SessionId, Source, Timestamp},
     registry::{
-        Account, AfterSend, Attributes, BoundKeys, Cause, ChainKey, ChainKind, CheckedSignIn,
-        Client, CloseReason, ConnectionState, DepartureReason, Effect, EventKind, Grace, Grants,
-        LastSent, LinkedBy, Message, Notification, PartnerUpdate, PendingRef, ProbeState, Profile,
-        Record, Refusal, Registry, RoomNotice, Serial, Side, SignIn, UnlinkedReason,
+        Account, AfterSend, Attributes, BoundKeys, ChainKey, ChainKind, CheckedSignIn, Client,
+        CloseReason, ConnectionState, DepartureCause, Effect, EventKind, Grace, Grants, LastSent,
+        LinkedBy, Message, Notification, PartnerUpdate, PendingRef, Player, ProbeState, Profile,
+        Record, RefusalCause, Registry, RoomNotice, Serial, Side, SignIn, UnlinkedReason,
     },
 };
 
@@ -75,8 +75,8 @@ impl Registry {
             outcome
         });
         let request = &*request;
-        let SignIn { session, chain, head, tail, seq, .. } = request;
-        let sockets = [Some(&head.0), Some(&tail.0)];
+        let SignIn { session, chain, seq, .. } = request;
+        let player = || Player::of_request(request, user.unzip().0);
         let account = owner.and_then(|client| self.account_of(client));
         let newest = account.map(|account| account.seq);
         // A secret that has its seat in another room of the pool is a newcomer here (rule 44).
@@ -97,27 +97,25 @@ impl Registry {
             dismissal.or_else(|| self.access_refusal(request, (known, has_seat), checked))
         {
             self.note_removal_told(request);
-            self.note_refusal(*session, Refusal::BadToken, sockets);
-            return self.notify(*session, notice);
+            return self.refuse(*session, player(), RefusalCause::Room(Box::new(notice)));
         }
         let refusal = self.policy_refusal(request, keys, is_counted, has_user);
         if let Some(why) = refusal.or_else(is_full) {
-            return self.refuse(*session, why, sockets);
+            return self.refuse(*session, player(), why);
         }
         if self.is_strict(chain) && keys.is_none() {
-            self.note_refusal(*session, Refusal::BadToken, sockets);
+            self.note_refusal(*session, player(), RefusalCause::Unidentified);
             return self.applied.deferred.push(Effect::IdentityRequired(*session));
         }
         if self.requires_encryption(chain) && !request.profile.has_ice {
-            self.note_refusal(*session, Refusal::BadToken, sockets);
+            self.note_refusal(*session, player(), RefusalCause::Unencrypted);
             return self.applied.deferred.push(Effect::EncryptionRequired(*session));
         }
         if let Some(newest) = newest.filter(|newest| *seq <= *newest) {
-            return self.refuse(*session, Refusal::TakenOver { newest }, sockets);
+            return self.refuse(*session, player(), RefusalCause::TakenOver { newest });
         }
         if !has_seat && let Some(notice) = self.seat_refusal(chain, matched.is_some()) {
-            self.note_refusal(*session, Refusal::ChainFull, sockets);
-            return self.notify(*session, notice);
+            return self.refuse(*session, player(), RefusalCause::Room(Box::new(notice)));
         }
         // A session represents one client, so it ends for any other client that it represented.
         if self.index.accounts.at(*session).is_some_and(|client| Some(client) != known) {
@@ -127,7 +125,7 @@ impl Registry {
         let is_own = |it: Serial| Some(it) == known.or(elsewhere) || rivals.contains(&it);
         let replaced = match self.socket_holders(request, is_own) {
             Ok(holders) => holders,
-            Err(part) => return self.refuse(*session, Refusal::AddressTaken(part), sockets),
+            Err(part) => return self.refuse(*session, player(), RefusalCause::AddressTaken(part)),
         };
         matched.into_iter().for_each(|outcome| self.note_match(chain, outcome));
         elsewhere.into_iter().for_each(|client| self.move_out(client, *session));
@@ -175,7 +173,7 @@ impl Registry {
         }
         self.dismiss(chain, rivals, Self::remember_replacement);
         for holder in replaced {
-            self.forget_client(holder, Cause::Replaced, Some(*session));
+            self.forget_client(holder, DepartureCause::SocketTaken, Some(*session));
         }
         match known {
             Some(client) => {
@@ -195,7 +193,7 @@ impl Registry {
 
     /// Removes a client whose secret is joining another room of the pool on `session`.
     fn move_out(&mut self, client: Serial, session: SessionId) {
-        let before = self.take_out(client, Cause::Left, DepartureReason::Left, Some(session));
+        let before = self.take_out(client, DepartureCause::Moved, Some(session));
         for before in before.into_iter().filter(|before| *before != session) {
             self.release(before, CloseReason::Superseded);
         }
@@ -368,7 +366,7 @@ impl Registry {
     /// Handles LEAVE: removes the client, so that its neighbours lose their partner.
     pub(in crate::registry) fn leave(&mut self, session: SessionId) {
         if let Some(client) = self.index.accounts.at(session) {
-            self.forget_client(client, Cause::Left, Some(session));
+            self.forget_client(client, DepartureCause::Left, Some(session));
         }
     }
 

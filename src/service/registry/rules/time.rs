@@ -8,8 +8,8 @@ use super::members::FAILOVER_GRACE_MS;
 use crate::{
     base::ids::{Incarnation, InstanceId, Part, SessionId, Timestamp},
     registry::{
-        Asked, Cause, ConnectionState, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
-        RegistryEvent, Request, Room, Serial, index::timers::Timer,
+        Asked, ConnectionState, DepartureCause, Ended, EventKind, Forgotten, PendingRef, Record,
+        Registry, RegistryEvent, Request, Room, Serial, index::timers::Timer,
     },
 };
 
@@ -117,7 +117,7 @@ impl Registry {
         let (about, what) = match self.dataset.records.get(serial) {
             Some(Record::Client(client)) => {
                 let about = client.sockets();
-                self.forget_client(serial, Cause::Forgotten, None);
+                self.forget_client(serial, DepartureCause::Expired, None);
                 (about, Forgotten::Client)
             }
             Some(Record::Answer(answer)) => ([Some(answer.socket), None], Forgotten::Answer),

@@ -16,6 +16,7 @@
 mod operation;
 pub(crate) mod recovery;
 mod room;
+mod search;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write, time::Duration};
 

@@ -81,6 +81,10 @@ impl AccessClaims {
         self.0["chain"].as_str().filter(|name| !name.is_empty()).ok_or(BadClaim::Chain)
     }
 
+    pub(in crate::server) fn user(&self) -> Option<&str> {
+        self.0["sub"].as_str().filter(|it| is_user(it))
+    }
+
     /// Returns the access and the grants that these claims give a node that joins `chain`.
     pub(crate) fn of_node(
         &self,
@@ -89,7 +93,7 @@ impl AccessClaims {
         if self.grant("manage")? == Some(true) {
             return Err(BadClaim::Manages.into());
         }
-        let user = self.0["sub"].as_str().filter(|it| is_user(it)).ok_or(BadClaim::User)?;
+        let user = self.user().ok_or(BadClaim::User)?;
         let size = optional(&self.0["size"], |it| it.as_u64().filter(|n| *n > 0), BadClaim::Size)?;
         let mut grants =
             Grants::new(self.grant("moderate")?, self.grant("exclusive")? == Some(true));

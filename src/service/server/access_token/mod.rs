@@ -21,7 +21,6 @@ pub(crate) use self::{
     key_file::KeyFileError,
     refusal::AccessRefusal,
 };
-use crate::base::clock;
 
 /// The keys that may have signed a token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,20 +31,14 @@ impl AccessKeys {
         Ok(Self(key_file::read(path)?.into()))
     }
 
-    /// Returns the claims of a token that is valid now.
-    pub(super) fn verify(
-        &self,
-        token: &str,
-        audience: Option<&str>,
-    ) -> Result<AccessClaims, AccessRefusal> {
+    /// Returns the claims of a token that one of the keys has signed. They are not checked yet.
+    pub(super) fn open(&self, token: &str) -> Result<AccessClaims, AccessRefusal> {
         if self.0.is_empty() {
             return Err(AccessRefusal::NoKeys);
         }
         let payload = SignedToken::parse(token)?.open(&self.0).ok_or(AccessRefusal::Signature)?;
         let claims = serde_json::from_slice(&payload).map_err(|_| AccessRefusal::Malformed)?;
-        let claims = AccessClaims(claims);
-        claims.check(audience, clock::unix_milliseconds())?;
-        Ok(claims)
+        Ok(AccessClaims(claims))
     }
 
     /// Signs a token with the first key that can sign. Returns `None` if all keys are public.

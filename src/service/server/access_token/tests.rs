@@ -8,8 +8,9 @@ use serde_json::{Value, json};
 
 use super::{jws::JwsAlgorithm, key_file::parse, refusal::BadClaim, *};
 use crate::{
-    base::{ids::ChainName, limits::USER_BYTES_MAX},
+    base::{clock, ids::ChainName, limits::USER_BYTES_MAX},
     registry::TokenAccess,
+    server::RoomOptions,
 };
 
 const SECRET: &str = "a secret of thirty-two characters";
@@ -20,6 +21,11 @@ const P256: &str = include_str!("../../../../tests/fixtures/tokens/p256.pem");
 const ED25519: &str = include_str!("../../../../tests/fixtures/tokens/ed25519.pem");
 
 impl AccessKeys {
+    fn verify(&self, token: &str, audience: Option<&str>) -> Result<AccessClaims, AccessRefusal> {
+        let (keys, audience) = (self.clone(), audience.map(Into::into));
+        RoomOptions { keys, audience, ..RoomOptions::default() }.verify(token)
+    }
+
     fn admit(&self, token: &str, chain: &ChainName) -> Result<TokenAccess, AccessRefusal> {
         Ok(self.verify(token, None)?.of_node(chain)?.0)
     }

@@ -23,7 +23,7 @@ use tokio::sync::{self, Notify};
 pub(super) use self::slots::Applicant;
 use self::slots::{OccupiedSlot, SlotTable, Vacancy};
 use super::{
-    LiveOptions, Rejection, ServerOptions,
+    LiveOptions, RefusalLog, Rejection, ServerOptions,
     connection::{Connection, SessionCommand},
     handshakes::HandshakePacer,
 };
@@ -33,6 +33,7 @@ use crate::{
         limits::{CLOSING_MAX, SILENT_SHARE, UNSEEN_MAX},
     },
     net::eviction::{Arrival, EvictionQueue},
+    registry::Player,
     telemetry::metrics::Metrics,
 };
 
@@ -42,6 +43,7 @@ pub(super) struct Admission {
     options: LiveOptions,
     metrics: Metrics,
     handshakes: Arc<HandshakePacer>,
+    refusals: Arc<RefusalLog>,
     state: Mutex<State>,
     /// Notified whenever another connection may be admissible.
     capacity_freed: Notify,
@@ -122,11 +124,13 @@ impl Admission {
         options: LiveOptions,
         metrics: Metrics,
         handshakes: Arc<HandshakePacer>,
+        refusals: Arc<RefusalLog>,
     ) -> Self {
         Self {
             options,
             metrics,
             handshakes,
+            refusals,
             state: Mutex::default(),
             capacity_freed: Notify::new(),
             accept_lock: sync::Mutex::new(()),
@@ -267,11 +271,16 @@ impl Admission {
         left: Option<(Source, Arc<Connection>)>,
         why: Rejection,
     ) -> bool {
-        let Some((_, connection)) = left else { return false };
+        let Some((source, connection)) = left else { return false };
         state.closing += 1;
-        why.count(&self.metrics);
+        self.reject(source, &connection, &why);
         connection.send_command(SessionCommand::Evict);
         true
+    }
+
+    fn reject(&self, source: Source, connection: &Connection, why: &Rejection) {
+        let player = connection.applicant().unwrap_or_else(|| Player::at(source));
+        self.refusals.record(connection, player, why);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -360,7 +369,7 @@ impl Permit {
             Vacancy::None => {
                 let is_optional = applicant == Applicant::OptionalLink;
                 let why = if is_optional { Rejection::OptionalLink } else { Rejection::Full };
-                why.count(&admission.metrics);
+                admission.reject(source, &connection, &why);
                 *position = QueuePosition::Silent(state.silent.enter(source, connection));
                 return false;
             }

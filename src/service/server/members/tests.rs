@@ -338,7 +338,7 @@ async fn no_page_follows_the_last_message_of_a_session() {
     let room = TestRoom::new(1);
     let reader = room.idle_subscribers(1).await.remove(0);
     reader.socket.set_capacity(2);
-    reader.connection.send(b"ERROR", AfterSend::Close).unwrap();
+    reader.connection.send(b"ERROR", AfterSend::Close);
     room.join(1);
     settle().await;
     reader.socket.set_capacity(usize::MAX);

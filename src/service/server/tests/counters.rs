@@ -98,14 +98,17 @@ async fn each_protocol_2_refusal_is_counted_once() {
         let bench = Bench::start(ServerOptions::default());
         expect_error(&bench, &mut V2Client::start(&bench, &first).await, code, reason).await;
     }
-    let effects: [(fn(_) -> _, _); 2] = [
-        (|session| Effect::Refuse { session, why: Refusal::BadToken }, "BAD_TOKEN"),
-        (|session| Effect::Release { session, why: CloseReason::TakenOut }, "TOO_MANY"),
+    let evict = |bench: &Bench, session| {
+        bench.outbox.dispatch(&[Effect::Release { session, why: CloseReason::TakenOut }]);
+    };
+    let ends: [(fn(&Bench, _), _); 2] = [
+        (|bench, session| bench.refuse(session, RefusalCause::TokenWrong), "BAD_TOKEN"),
+        (evict, "TOO_MANY"),
     ];
-    for (effect, code) in effects {
+    for (end, code) in ends {
         let mut bench = Bench::start(ServerOptions::default());
         let (mut v2_client, session) = signed_in(&mut bench).await;
-        bench.outbox.dispatch(&[effect(session)]);
+        end(&bench, session);
         expect_error(&bench, &mut v2_client, code, &code.to_lowercase()).await;
     }
 }

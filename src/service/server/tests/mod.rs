@@ -27,11 +27,11 @@ use super::*;
 use crate::{
     base::{
         clock,
-        ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket},
+        ids::{ChainName, Incarnation, InstanceId, Part, SessionId, Socket, Source},
         limits::JUNK_BYTES_MAX,
     },
     platform::process::raise_descriptor_limit,
-    registry::{AfterSend, Command, Effect},
+    registry::{AfterSend, Command, Effect, Player, RefusalCause, RefusedRequest},
 };
 
 const CONNECT: &[u8] = br#"{"msg":"CONNECT","head":"127.0.0.1:1","tail":"127.0.0.1:2"}"#;
@@ -134,6 +134,13 @@ impl Bench {
 
     fn tell(&self, session: SessionId, part: Part, then: AfterSend) {
         self.outbox.dispatch(&[link(session, part, then)]);
+    }
+
+    /// Delivers a refusal of the registry, as `dispatch_outcome` does.
+    fn refuse(&self, session: SessionId, cause: RefusalCause) {
+        let (why, player) = (cause.refusal(), Player::at(Source::of([127, 0, 0, 1].into())));
+        self.outbox.record_refusals(&[RefusedRequest { session, player, cause }]);
+        self.outbox.dispatch(&[Effect::Refuse { session, why }]);
     }
 
     fn rejected(&self, reason: &str) -> u64 {

@@ -106,7 +106,7 @@ async fn a_connect_without_ice_and_id_is_told_to_upgrade() {
 async fn a_refusal_sends_an_error_and_reports_a_disconnect() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut v2_client, session) = signed_in(&mut bench).await;
-    bench.outbox.dispatch(&[Effect::Refuse { session, why: Refusal::AddressTaken(Part::Tail) }]);
+    bench.refuse(session, RefusalCause::AddressTaken(Part::Tail));
     let error = v2_client.hear().await;
     assert_eq!((&error["code"], &error["field"]), (&"ADDRESS_TAKEN".into(), &"tail".into()));
     assert_eq!(rest(&mut v2_client.0).await, b"");

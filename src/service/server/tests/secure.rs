@@ -274,7 +274,7 @@ async fn a_proxy_header_before_the_handshake_is_skipped_and_not_trusted() {
             let mut client = secure(&connector, tcp).await;
             client.write_all(CONNECT).await.unwrap();
             let Command::Connect { source, .. } = bench.command().await else { panic!() };
-            assert_eq!(source, crate::base::ids::Source::of([127, 0, 0, 1].into()));
+            assert_eq!(source, Source::of([127, 0, 0, 1].into()));
         }
     }
 }

@@ -75,8 +75,7 @@ async fn junk_is_ignored_and_a_later_request_is_accepted() {
 async fn a_refused_request_leaves_the_connection_open_for_another_one() {
     let mut bench = Bench::start(ServerOptions::default());
     let (mut client, session) = bench.waiting().await;
-    let why = Refusal::NotOwner;
-    bench.outbox.dispatch(&[Effect::Refuse { session, why }]);
+    bench.refuse(session, RefusalCause::NotOwner);
     assert_eq!(bench.rejected("not_owner"), 1);
     eventually("the session hears again", || {
         client.try_write(CONNECT).unwrap() == CONNECT.len() && !bench.commands.is_empty()

@@ -8,10 +8,11 @@ use super::{
 use crate::{
     base::clock,
     registry::{
-        BoundKeys, CheckedSignIn, Command, Grants, IdentifiedSignIn, Registry, SignIn, TokenAccess,
-        queue::Claim,
+        BoundKeys, CheckedSignIn, Command, Grants, IdentifiedSignIn, RefusalCause, Registry,
+        SignIn, TokenAccess, queue::Claim,
     },
     server::{
+        Rejection,
         access_token::{AccessRefusal, BadEncoding},
         notice::final_error_of,
         session::{Next, Session},
@@ -46,7 +47,7 @@ impl Session {
         if identify.is_newcomer && self.server.read_replica(must_wait) == Some(true) {
             let text = "the service was restored from a backup, and keeps this room's seats until \
                         its players have returned; try again in half a minute";
-            return self.send_error(error_reply(Code::ChainFull, Some("chain"), text)).await;
+            return self.reject_with(error_reply(Code::ChainFull, Some("chain"), text)).await;
         }
         held.keys = Some(BoundKeys {
             keys: identify.keys(),
@@ -86,11 +87,10 @@ impl Session {
                 if let Some(notice) = self.read_replica(|it| it.dismissal_of(&request, Some(keys)))
                     && let Some((code, text)) = final_error_of(&notice)
                 {
+                    self.reject(Rejection::Refused(RefusalCause::Room(Box::new(notice))));
                     return self.send_final_error(code, &text).await;
                 }
-                let code =
-                    if why == AccessRefusal::Expired { TOKEN_EXPIRED } else { BAD_ACCESS_TOKEN };
-                return self.send_final_error(code, &why.to_string()).await;
+                return self.refuse_token(why).await;
             }
             Ok(Some((access, grants))) => {
                 let keys = Some(keys);
@@ -142,7 +142,11 @@ impl Session {
         let has_shared_token = || self.read_replica(|it| Some(it.has_shared_token(request)));
         let resume_only = Some((TokenAccess::ResumeOnly, Grants::default()));
         let verdict = match token {
-            Some(token) => options.verify(&token.0).and_then(|it| it.of_node(&request.chain)),
+            Some(token) => options.keys.open(&token.0).and_then(|claims| {
+                // The signature vouches for the user, even if the token has expired.
+                self.connection.set_user(claims.user().map(Into::into));
+                options.check(claims)?.of_node(&request.chain)
+            }),
             None if !options.requires_token => return Ok(None),
             // The chain's shared token may have been removed since the replica was read. So the
             // registry must learn that the client has no other credential.
@@ -172,7 +176,14 @@ impl Session {
     pub(super) async fn refuse_unread_token(&self) -> Next {
         let why = AccessRefusal::from(BadEncoding::TooLarge);
         self.server.metrics.access_tokens.with_label_values(&[why.as_str()]).inc();
-        self.send_final_error(BAD_ACCESS_TOKEN, &why.to_string()).await
+        self.refuse_token(why).await
+    }
+
+    async fn refuse_token(&self, why: AccessRefusal) -> Next {
+        let code = if why == AccessRefusal::Expired { TOKEN_EXPIRED } else { BAD_ACCESS_TOKEN };
+        let text = why.to_string();
+        self.reject(Rejection::Access(why));
+        self.send_final_error(code, &text).await
     }
 
     /// Rejects a CONNECT whose IDENTIFY or promised ACCESS has not arrived in time. The network may

@@ -197,10 +197,12 @@ impl Session {
         self.submit(Command::Disconnect { session }.into()).await;
     }
 
-    /// Parses a request, and counts it if it is invalid.
+    /// Parses a request, and records it if it is invalid.
     fn parse(&self, found: Result<Object, WireError>) -> Result<ClientMessage, ErrorReply> {
         let object = found.inspect_err(|error| self.reject(Rejection::Wire(*error)))?;
-        ClientMessage::decode(&object).inspect_err(|error| self.reject(Rejection::V2(error.code)))
+        self.note_applicant(&object);
+        ClientMessage::decode(&object)
+            .inspect_err(|error| self.reject(Rejection::V2(error.clone())))
     }
 
     async fn next_event(&self, state: &mut V2Session) -> V2Event {
@@ -259,7 +261,7 @@ impl Session {
                 }
             }
             V2Event::Timeout if clock::now() >= state.silent_at(ping) => {
-                self.reject(Rejection::Overdue);
+                self.reject(Rejection::MissedPings);
                 Next::Lost
             }
             V2Event::Timeout if state.is_overdue() => Box::pin(self.reject_with(not_ready())).await,
@@ -282,9 +284,10 @@ impl Session {
                 state.connects.shrink_to_fit();
                 state.is_welcomed = true;
                 state.progress = None;
+                self.connection.set_applicant(None);
                 self.handle_command(command).await
             }
-            // The outbox has counted the rejection.
+            // The outbox has recorded the rejection.
             SessionCommand::Refused(why) => self.send_error(refused(why)).await,
             SessionCommand::Release(CloseReason::Left) => {
                 // The registry has forgotten the session, so its end needs no entry.
@@ -324,9 +327,9 @@ impl Session {
             }
             // The outbox has sent an ERROR.
             SessionCommand::Sent(AfterSend::Close) => Next::Close,
-            SessionCommand::Sent(AfterSend::Stay) | SessionCommand::Broken => {
-                self.handle_command(command).await
-            }
+            SessionCommand::Sent(AfterSend::Stay)
+            | SessionCommand::Broken
+            | SessionCommand::Overflowed => self.handle_command(command).await,
         }
     }
 
@@ -514,9 +517,9 @@ impl Session {
         matches!(self.send_message(&hello).await, Next::Continue)
     }
 
-    /// Counts a rejection and sends its error.
+    /// Records a rejection and sends its error.
     async fn reject_with(&self, error: ErrorReply) -> Next {
-        self.reject(Rejection::V2(error.code));
+        self.reject(Rejection::V2(error.clone()));
         self.send_error(error).await
     }
 

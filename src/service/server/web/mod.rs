@@ -8,4 +8,7 @@ mod policy;
 mod stream;
 
 pub(crate) use self::policy::{WebOptions, WebOrigin};
-pub(super) use self::{policy::WebRefusal, stream::MaybeWebSocket};
+pub(super) use self::{
+    policy::WebRefusal,
+    stream::{FrameFault, MaybeWebSocket},
+};

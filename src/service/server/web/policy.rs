@@ -109,6 +109,15 @@ impl WebOptions {
                 return Err(origin.map_or(WebRefusal::NoOrigin, |_| WebRefusal::Origin));
             }
         }
+        self.client_address(headers, peer)
+    }
+
+    /// Like [`Self::admit`], but for a page of any origin.
+    pub(in crate::server) fn client_address(
+        &self,
+        headers: &HeaderMap,
+        peer: IpAddr,
+    ) -> Result<IpAddr, WebRefusal> {
         let is_proxy = |ip: IpAddr| self.proxies.iter().any(|network| network.contains(ip));
         if !is_proxy(peer) {
             // Refuse an unlisted local proxy. Its clients would appear to be local, so they would

@@ -58,8 +58,21 @@ struct WebSocketState {
     /// Whether to send the FIN once the buffered frames are written.
     is_finishing: bool,
     is_proxied: bool,
-    metrics: Metrics,
+    /// The header `Origin`, for the record of a refusal.
+    origin: Option<Box<str>>,
+    fault: Option<FrameFault>,
     _counted: GaugeGuard,
+}
+
+/// How a client has broken the rules for frames. The text is the reason in the close frame.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(in crate::server) enum FrameFault {
+    #[error("too many frames without data")]
+    Flood,
+    #[error("a message may have {WEBSOCKET_MESSAGE_BYTES_MAX} bytes")]
+    TooLarge,
+    #[error("an invalid frame")]
+    Invalid,
 }
 
 /// The bytes between the codec and the inner stream.
@@ -127,7 +140,13 @@ impl MaybeWebSocket {
     }
 
     /// Switches to frames, which begin with the bytes that were `received` after the handshake.
-    pub(in crate::server) fn upgrade(&self, received: &[u8], is_proxied: bool, metrics: &Metrics) {
+    pub(in crate::server) fn upgrade(
+        &self,
+        received: &[u8],
+        is_proxied: bool,
+        origin: Option<Box<str>>,
+        metrics: &Metrics,
+    ) {
         let undecoded = received.len();
         let state = WebSocketState {
             codec: (undecoded > 0).then(|| new_codec(received)),
@@ -137,7 +156,8 @@ impl MaybeWebSocket {
             has_ended: false,
             is_finishing: false,
             is_proxied,
-            metrics: metrics.clone(),
+            origin,
+            fault: None,
             _counted: GaugeGuard::raise(metrics.websockets.clone()),
         };
         let _ = self.upgraded.set(Box::new(Mutex::new(state)));
@@ -150,6 +170,16 @@ impl MaybeWebSocket {
     /// Returns whether the stream is a WebSocket that came through a trusted proxy.
     pub(in crate::server) fn is_proxied(&self) -> bool {
         self.state().is_some_and(|state| state.is_proxied)
+    }
+
+    /// Returns the origin of the page, if the stream is a browser's WebSocket.
+    pub(in crate::server) fn origin(&self) -> Option<Box<str>> {
+        self.state()?.origin.clone()
+    }
+
+    /// Returns the fault that has ended the input, if any.
+    pub(in crate::server) fn fault(&self) -> Option<FrameFault> {
+        self.state()?.fault
     }
 
     /// Sends the close frame of a refusal.
@@ -210,22 +240,19 @@ impl WebSocketState {
     fn fail(&mut self, error: Error, inner: &dyn ClientStream) -> io::Result<()> {
         use tungstenite::error::ProtocolError::ResetWithoutClosingHandshake;
         self.has_ended = true;
-        let (reason, code, text) = match error {
+        let (fault, code) = match error {
             // A closed tab sends no close frame.
             Error::Protocol(ResetWithoutClosingHandshake)
             | Error::ConnectionClosed
             | Error::AlreadyClosed => return Ok(()),
             Error::Io(error) if error.kind() != ErrorKind::QuotaExceeded => return Err(error),
-            Error::Io(_) => ("flood", CloseCode::Policy, "too many frames without data".into()),
-            Error::Capacity(_) => {
-                let text = format!("a message may have {WEBSOCKET_MESSAGE_BYTES_MAX} bytes");
-                ("too_large", CloseCode::Size, text)
-            }
-            _ => ("websocket", CloseCode::Protocol, "an invalid frame".into()),
+            Error::Io(_) => (FrameFault::Flood, CloseCode::Policy),
+            Error::Capacity(_) => (FrameFault::TooLarge, CloseCode::Size),
+            _ => (FrameFault::Invalid, CloseCode::Protocol),
         };
-        self.metrics.rejected.with_label_values(&[reason]).inc();
-        self.close(inner, code, &text);
-        Err(io::Error::other(text))
+        self.fault = Some(fault);
+        self.close(inner, code, &fault.to_string());
+        Err(io::Error::other(fault))
     }
 
     /// Queues a close frame, unless the WebSocket is already closing.

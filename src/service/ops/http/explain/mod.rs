@@ -108,8 +108,7 @@ impl HistoryEvent {
             ago_ms: look.now.ms_since(event.at),
             entry: event.entry,
             request: event.note.session.map(|session| session.to_string()),
-            text: text::of_room_refusal(look, &event.note)
-                .unwrap_or_else(|| text::of_event(own, &event.note, reader)),
+            text: text::of_event(own, &event.note, reader),
         }
     }
 }

@@ -6,8 +6,8 @@ use crate::{
     ops::http::{access::Reader, chains::quoted, client::describe_cause},
     registry::{
         Account, Asked, Caller, Client, ConnectionState, Cut, Ended, EventKind, Forgotten,
-        LinkTransport, LinkedBy, Past, PendingRequest, ProbeState, Refusal, RegistryAndLog,
-        RegistryEvent, Request, RoomNotice, Serial, Side,
+        LinkTransport, LinkedBy, Past, PendingRequest, ProbeState, RegistryAndLog, RegistryEvent,
+        Request, Serial, Side,
     },
 };
 
@@ -37,6 +37,9 @@ pub(super) fn of_client(
     )];
     let account = look.registry.account_of(serial);
     says.extend(account.map(of_account));
+    // The name ends its line, so that right-to-left text cannot reorder a sentence.
+    let name = account.map(|it| &it.profile.name).filter(|name| !name.is_empty());
+    says.extend(name.map(|name| format!("Its name is: {name}")));
     if [Part::Tail, Part::Head].into_iter().any(|part| client.socket(part).is_placeholder()) {
         says.push(PLACEHOLDER.to_owned());
     }
@@ -57,23 +60,19 @@ pub(super) fn of_client(
     says
 }
 
-fn of_account(Account { session, profile, probe, .. }: &Account) -> String {
-    let name = match profile.name.as_str() {
-        "" => String::new(),
-        name => format!(", with the name {name:?}"),
-    };
+fn of_account(Account { session, probe, .. }: &Account) -> String {
     match session {
         Some(session) if *probe == ProbeState::Pending => format!(
-            "It uses protocol 2{name}. It is connected to instance {} (request {session}), but has \
-             not answered a probe: it may be suspended, and gets no partner until it answers.",
+            "It uses protocol 2. It is connected to instance {} (request {session}), but has not \
+             answered a probe: it may be suspended, and gets no partner until it answers.",
             session.instance.0
         ),
         Some(session) => format!(
-            "It uses protocol 2{name}. It is connected to instance {} (request {session}), and is \
+            "It uses protocol 2. It is connected to instance {} (request {session}), and is \
              notified of every change.",
             session.instance.0
         ),
-        None => format!("It uses protocol 2{name}. It is not connected, but keeps its position."),
+        None => "It uses protocol 2. It is not connected, but keeps its position.".to_owned(),
     }
 }
 
@@ -91,8 +90,8 @@ pub(super) fn of_caller(now: Timestamp, caller: &Caller, reader: Reader) -> Stri
 /// Describes a socket that the registry does not contain.
 pub(super) fn of_unknown(socket: &Socket) -> String {
     format!(
-        "{socket} is in no room and has no pending repair: it was never registered, or its client \
-         has left or expired."
+        "{socket} is in no room and has no pending repair. `EMNetChain room find {socket}` says \
+         whether its client has left, and why."
     )
 }
 
@@ -355,41 +354,7 @@ pub(super) fn of_event(own: &OwnSockets, note: &RegistryEvent, reader: Reader) -
         EventKind::Returned { clients } => {
             format!("a run of {clients} that starts or ends with it rejoined after the tip")
         }
-        EventKind::Refused(why) => format!("its request was rejected: {}", of_refusal(*why)),
-        EventKind::TakenOut(cause) => format!("it left its room: {}", describe_cause(*cause)),
-    }
-}
-
-/// Describes an event if it is a refusal by a room.
-pub(super) fn of_room_refusal(look: RegistryAndLog<'_>, note: &RegistryEvent) -> Option<String> {
-    let session = note.session.filter(|_| {
-        matches!(note.what, EventKind::Refused(Refusal::BadToken | Refusal::ChainFull))
-    })?;
-    let why = match look.history.room_refusal(session)? {
-        RoomNotice::Closed => "the room is closed",
-        RoomNotice::Deserted => "the room belongs to a pool, and has no members",
-        RoomNotice::Full => "every seat of the room is taken",
-        RoomNotice::Displaced => "a newcomer has taken its seat while it was absent",
-        RoomNotice::Expelled { .. } | RoomNotice::ExpelledByModerator { .. } => {
-            "it was removed or banned"
-        }
-        RoomNotice::Replaced => "a newer node of its user has taken its seat",
-        RoomNotice::TokenChanged => "the room has got a new token",
-        RoomNotice::TokenRequired => "it needs a valid access token",
-        RoomNotice::Done { .. } | RoomNotice::Removed(_) => return None,
-    };
-    Some(format!("its request was rejected: {why}"))
-}
-
-fn of_refusal(why: Refusal) -> &'static str {
-    match why {
-        Refusal::AddressTaken(_) => "another client uses one of its sockets",
-        Refusal::BadToken => {
-            "its token is missing or invalid for this room, the room has no token to check it \
-             against, or the room requires encryption or is strict"
-        }
-        Refusal::ChainFull => "its room has reached its limit of connected clients",
-        Refusal::NotOwner => "one of its sockets belongs to another source address, or to a node",
-        Refusal::TakenOver { .. } => "the client has since opened a newer connection",
+        EventKind::Refused(why) => format!("its request was rejected: {why}"),
+        EventKind::TakenOut(cause) => format!("it left its room: {cause}"),
     }
 }

@@ -74,7 +74,13 @@ async fn a_request_with_a_foreign_host_header_is_not_trusted_as_local() {
     for host in ["203.0.113.9", "evil.example", "[2001:db8::1]:9180"] {
         let host = format!("host: {host}\r\n");
         assert_eq!(drain(&bench, &host).await.0, "403", "{host}");
-        for path in ["/", "/status", "/api/v1/chain", "/api/v1/explain?address=10.0.0.2:1"] {
+        for path in [
+            "/",
+            "/status",
+            "/api/v1/chain",
+            "/api/v1/explain?address=10.0.0.2:1",
+            "/api/v1/find?text=a",
+        ] {
             let answer = bench.say("GET", path, &host).await;
             assert!(code(&answer) == "403" && answer.contains("`Host`"), "{host}{path}{answer}");
         }

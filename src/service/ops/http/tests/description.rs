@@ -234,6 +234,8 @@ async fn requests_and_responses_conform_to_their_schemas() {
         ("/api/v1/explain?address=10.0.0.2:1", "", "200"),
         ("/api/v1/explain?address=10.0.0.77:1", "", "200"),
         ("/api/v1/explain?address=10.0.0.99:1", "", "200"),
+        ("/api/v1/find?text=10.0.0.9", "", "200"),
+        ("/api/v1/find?text=%20", "", "400"),
     ] {
         let method = if body.is_empty() { "GET" } else { "POST" };
         let reply = send(&bench, method, target, TOKEN, body).await;

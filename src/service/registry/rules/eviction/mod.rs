@@ -8,8 +8,8 @@
 use crate::{
     base::ids::{QuotaKey, SessionId, Source},
     registry::{
-        Cause, ChainKey, Ended, EventKind, Forgotten, PendingRef, Record, Registry, RegistryEvent,
-        Serial, index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
+        ChainKey, DepartureCause, Ended, EventKind, Forgotten, PendingRef, Record, Registry,
+        RegistryEvent, Serial, index::quotas::Quotas, policy::NETWORK_QUOTA_FACTOR,
     },
 };
 
@@ -64,7 +64,7 @@ impl Registry {
         bounds: (u64, u64),
         quotas: fn(&Self) -> &Quotas,
         victim: impl Fn(&Self, ExceededLimit) -> Option<Serial>,
-        evict: impl Fn(&mut Self, Serial),
+        evict: impl Fn(&mut Self, Serial, ExceededLimit),
     ) {
         for _ in 0..EVICTIONS_MAX {
             // The counts are updated lazily. Skip the update if the entry fits even in the worst
@@ -75,8 +75,10 @@ impl Registry {
             }
             self.update_removal_orders();
             let limit = exceeded_limit(quotas(self), source, bounds, 0);
-            let Some(victim) = limit.and_then(|limit| victim(self, limit)) else { break };
-            evict(self, victim);
+            let Some((victim, limit)) = limit.and_then(|it| Some((victim(self, it)?, it))) else {
+                break;
+            };
+            evict(self, victim, limit);
         }
     }
 
@@ -97,8 +99,9 @@ impl Registry {
                 ExceededLimit::Table => registry.client_to_evict(source, chain),
             })
         };
-        let evict = |registry: &mut Self, victim| {
-            registry.forget_client(victim, Cause::MadeRoom, Some(session));
+        let evict = |registry: &mut Self, victim, limit| {
+            let cause = DepartureCause::Evicted { is_over_quota: limit != ExceededLimit::Table };
+            registry.forget_client(victim, cause, Some(session));
             registry.settle();
         };
         self.evict_if_full(source, bounds, |it| &it.index.client_quotas, victim, evict);
@@ -122,7 +125,7 @@ impl Registry {
     pub(in crate::registry) fn admit_caller(&mut self, source: Source) {
         let bounds = (self.policy().repairs_max, self.policy().repairs_per_source_max);
         let victim = |registry: &Self, limit| oldest(&registry.index.caller_quotas, limit, source);
-        let evict = |registry: &mut Self, victim| {
+        let evict = |registry: &mut Self, victim, _| {
             registry.end_request_and_release(PendingRef::Caller(victim), Ended::MadeRoom);
         };
         self.evict_if_full(source, bounds, |it| &it.index.caller_quotas, victim, evict);
@@ -133,7 +136,8 @@ impl Registry {
     pub(in crate::registry) fn admit_peer(&mut self, source: Source) {
         let bounds = (self.policy().peers_max, self.policy().peers_per_source_max);
         let victim = |registry: &Self, limit| oldest(&registry.index.peer_quotas, limit, source);
-        self.evict_if_full(source, bounds, |it| &it.index.peer_quotas, victim, Self::evict);
+        let evict = |registry: &mut Self, victim, _| registry.evict(victim);
+        self.evict_if_full(source, bounds, |it| &it.index.peer_quotas, victim, evict);
     }
 
     /// Evicts cached responses until the table is within its limit. Each eviction takes the oldest

@@ -10,7 +10,7 @@ use std::{
 };
 
 use crate::base::ids::{
-    ChainName, HeadAddr, OrphanAddr, Part, QuotaKey, RepairId, Source, TailAddr,
+    ChainName, HeadAddr, OrphanAddr, Part, QuotaKey, RepairId, Socket, Source, TailAddr,
 };
 use crate::registry::*;
 
