@@ -17,6 +17,7 @@ mod dev;
 #[cfg(feature = "extra-tests")]
 mod disks;
 mod divergence;
+mod find;
 mod identity;
 #[cfg(feature = "extra-tests")]
 mod matches;

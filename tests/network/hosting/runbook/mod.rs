@@ -31,8 +31,9 @@ const PAGES: [&str; 9] = [
 ];
 
 /// The sections that have commands. A function in one of the submodules runs each of them, except
-/// "Replace a lost instance", which `recipes::systemd` runs.
-const SECTIONS: [&str; 18] = [
+/// "Replace a lost instance", which `recipes::systemd` runs, and "A player cannot connect", which
+/// `tests/cluster/find` runs.
+const SECTIONS: [&str; 19] = [
     "What a socket is linked to",
     "Back up",
     "Restore",
@@ -50,6 +51,7 @@ const SECTIONS: [&str; 18] = [
     "When a majority is lost",
     "The disk is full",
     "When a data directory is refused",
+    "A player cannot connect",
     "When replicas differ",
 ];
 
