@@ -1,13 +1,13 @@
 //! Collects the refusals that match an operator's search from all instances. Each instance
 //! remembers only its own.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{fmt::Debug, time::Duration};
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{
-    Cluster, Started,
+    Cluster,
     rpc::{AskDigests, AskRefusals},
 };
 use crate::{
@@ -35,14 +35,6 @@ pub(crate) enum Unanswered {
 }
 
 pub(crate) type InstanceRefusals = (InstanceId, Result<Vec<FoundRefusal>, Unanswered>);
-
-impl Started {
-    /// Lets searches at any instance find these refusals.
-    pub(crate) fn with_refusals(self, source: Arc<dyn RefusalSource>) -> Self {
-        let service = self.service.with_refusals(Arc::clone(&source));
-        Self { cluster: Cluster { refusals: Some(source), ..self.cluster }, service }
-    }
-}
 
 impl Cluster {
     /// Returns the answer of every instance, this one first, within [`SEARCH_TIMEOUT`].

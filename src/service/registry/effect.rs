@@ -206,6 +206,42 @@ pub enum Refusal {
     ChainFull,
 }
 
+impl RefusalCause {
+    /// Returns what the client is told, unless it gets a notice.
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::AddressTaken(part) => Refusal::AddressTaken(*part),
+            Self::NotOwner => Refusal::NotOwner,
+            Self::TakenOver { newest } => Refusal::TakenOver { newest: *newest },
+            Self::PolicyLimit | Self::TokenLimit => Refusal::ChainFull,
+            Self::TokenMissing
+            | Self::TokenWrong
+            | Self::TokenUnchecked
+            | Self::Unlisted
+            | Self::Unencrypted
+            | Self::Unidentified
+            | Self::PlainBarred
+            | Self::PlainClosed
+            | Self::PlainSeatless
+            | Self::Room(_) => Refusal::BadToken,
+        }
+    }
+
+    /// Returns its label in metrics.
+    pub(crate) fn as_str(&self) -> &'static str {
+        if let Self::Room(notice) = self {
+            return notice.label();
+        }
+        match self.refusal() {
+            Refusal::AddressTaken(_) => "address_taken",
+            Refusal::BadToken => "bad_token",
+            Refusal::ChainFull => "chain_full",
+            Refusal::NotOwner => "not_owner",
+            Refusal::TakenOver { .. } => "taken_over",
+        }
+    }
+}
+
 /// An event, for metrics and for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryEvent {

@@ -67,6 +67,7 @@
 
 mod account;
 mod back_end;
+mod cause;
 mod census;
 mod chain_key;
 pub(crate) mod collections;
@@ -99,6 +100,7 @@ pub use account::{
     SecretHash, SignIn, UnlinkedReason,
 };
 pub use back_end::{BackEndAction, BackEndCommand, BanTarget};
+pub use cause::{Absence, DepartureCause, RefusalCause};
 pub(crate) use census::LinkCondition;
 pub use census::{Census, ChainOrder, ChainTotals};
 use chain_key::ChainKey;
@@ -122,7 +124,7 @@ pub use operation::{
 };
 pub use outcome::Applied;
 pub(crate) use outcome::MatchOutcome;
-pub use player::{Absence, DepartureCause, Player, RefusalCause};
+pub use player::Player;
 pub(crate) use player::{PlayerDeparture, RefusedRequest};
 pub use policy::{JoinPolicy, Policy, Rules};
 pub use query::event_log::{Event, EventLog, RegistryAndLog};

@@ -44,7 +44,7 @@ fn bans_are_listed_extended_and_lifted() {
         command(&service, &format!("chain unban blue {user}"));
         join(&service, number, "blue", user).unwrap();
     }
-    assert!(command(&service, "explain 127.0.0.4:1").contains("removed or banned"));
+    assert!(command(&service, "explain 127.0.0.4:1").contains("an operator banned it"));
     command(&service, &format!("chain ban blue --member {} --for 0s", ada.id));
     assert_eq!(ada.hear("nothing").unwrap_err(), "REMOVED");
     let late = Player::join(service.chain(), 1, json!({"chain": "blue", "sub": "ada", "exp": 1}));

@@ -14,6 +14,7 @@ use crate::{
         identity::{gate::RaftGate, handshaker::Handshaker, verified::VerifiedTransport},
         liveness::{lease::LeaderLease, ticker::Ticker, timeouts::Timeouts},
         membership::upgrade::{RulesOptions, Upgrades},
+        refusals::RefusalSource,
         replication::{
             background_purge::BackgroundPurge,
             housekeeping::LogBounds,
@@ -82,6 +83,12 @@ pub struct Started {
 }
 
 impl Started {
+    /// Lets searches at any instance find these refusals.
+    pub(crate) fn with_refusals(self, source: Arc<dyn RefusalSource>) -> Self {
+        let service = self.service.with_refusals(Arc::clone(&source));
+        Self { cluster: Cluster { refusals: Some(source), ..self.cluster }, service }
+    }
+
     /// Lets signals, with which clients set up links, travel outside the raft log. Returns the
     /// router for this instance's clients, and the receiver of the signals for them.
     pub(crate) fn with_signals(self) -> (Self, Arc<SignalRouter>, SignalReceiver) {

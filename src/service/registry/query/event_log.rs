@@ -16,16 +16,16 @@ const DEPARTURE_BATCH: usize = 128;
 #[derive(Clone, Debug)]
 pub struct EventLog {
     events: VecDeque<Event>,
-    pub(super) departures: DepartureLog,
+    pub(super) departures: RecentDepartures,
     capacity: usize,
 }
 
 /// The most recent departures, in batches that a clone shares. They are kept apart from the events,
 /// of which every join causes several, so that they reach further back.
 #[derive(Clone, Debug, Default)]
-pub(super) struct DepartureLog(VecDeque<Arc<Vec<PlayerDeparture>>>);
+pub(super) struct RecentDepartures(VecDeque<Arc<Vec<PlayerDeparture>>>);
 
-impl DepartureLog {
+impl RecentDepartures {
     fn push(&mut self, departure: PlayerDeparture) {
         if let Some(batch) = self.0.back_mut().filter(|it| it.len() < DEPARTURE_BATCH) {
             return Arc::make_mut(batch).push(departure);
@@ -68,7 +68,7 @@ pub struct Event {
 impl EventLog {
     /// Creates a log that keeps this many events.
     pub fn new(capacity: usize) -> Self {
-        Self { events: VecDeque::new(), departures: DepartureLog::default(), capacity }
+        Self { events: VecDeque::new(), departures: RecentDepartures::default(), capacity }
     }
 
     /// Appends the departures of a log entry.
@@ -124,7 +124,7 @@ mod tests {
             player: player.clone(),
             cause: DepartureCause::Left,
         };
-        let ends = |log: &DepartureLog| {
+        let ends = |log: &RecentDepartures| {
             [log.newest_first().last(), log.newest_first().next()].map(|it| it.unwrap().at.0)
         };
         let mut history = EventLog::new(3);

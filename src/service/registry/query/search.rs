@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::event_log::{DepartureLog, RegistryAndLog};
+use super::event_log::{RecentDepartures, RegistryAndLog};
 use crate::{
     base::ids::{ChainName, Endpoint, InstanceId, MemberId, Source, Timestamp},
     registry::{Account, Client, Player, PlayerDeparture, ProbeState, Record, Serial, Table},
@@ -179,7 +179,7 @@ pub(crate) struct FoundPlayers {
 #[derive(Debug)]
 pub(crate) struct PlayerSnapshot {
     records: Table<Record>,
-    departures: DepartureLog,
+    departures: RecentDepartures,
 }
 
 impl PlayerSnapshot {
