@@ -4,7 +4,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ChainTotals, LinkSignal, Profile, RoomNotice, Serial, UnlinkedReason};
+use super::{
+    ChainTotals, DepartureCause, LinkSignal, Profile, RefusalCause, RoomNotice, Serial,
+    UnlinkedReason,
+};
 use crate::base::ids::{ChainName, Endpoint, Part, PeerId, RepairId, SessionId, Socket};
 
 /// The outcome of a proposal.
@@ -203,6 +206,42 @@ pub enum Refusal {
     ChainFull,
 }
 
+impl RefusalCause {
+    /// Returns what the client is told, unless it gets a notice.
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::AddressTaken(part) => Refusal::AddressTaken(*part),
+            Self::NotOwner => Refusal::NotOwner,
+            Self::TakenOver { newest } => Refusal::TakenOver { newest: *newest },
+            Self::PolicyLimit | Self::TokenLimit => Refusal::ChainFull,
+            Self::TokenMissing
+            | Self::TokenWrong
+            | Self::TokenUnchecked
+            | Self::Unlisted
+            | Self::Unencrypted
+            | Self::Unidentified
+            | Self::PlainBarred
+            | Self::PlainClosed
+            | Self::PlainSeatless
+            | Self::Room(_) => Refusal::BadToken,
+        }
+    }
+
+    /// Returns its label in metrics.
+    pub(crate) fn as_str(&self) -> &'static str {
+        if let Self::Room(notice) = self {
+            return notice.label();
+        }
+        match self.refusal() {
+            Refusal::AddressTaken(_) => "address_taken",
+            Refusal::BadToken => "bad_token",
+            Refusal::ChainFull => "chain_full",
+            Refusal::NotOwner => "not_owner",
+            Refusal::TakenOver { .. } => "taken_over",
+        }
+    }
+}
+
 /// An event, for metrics and for the event log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistryEvent {
@@ -257,7 +296,7 @@ pub enum EventKind {
         waited_ms: u64,
     },
     /// A request changed nothing.
-    Refused(Refusal),
+    Refused(RefusalCause),
     /// A cut-off run was reattached behind the tip. The event's sockets are the tail of its first
     /// client and the head of its last client.
     Returned {
@@ -265,7 +304,7 @@ pub enum EventKind {
         clients: u64,
     },
     /// A client was removed from its chain.
-    TakenOut(Cause),
+    TakenOut(DepartureCause),
 }
 
 /// Why a pending request ended without a partner.
@@ -315,7 +354,8 @@ pub enum Forgotten {
     State,
 }
 
-/// Why a client was removed or cut off.
+/// Why a client was cut off: [`Self::Lost`] or [`Self::Silent`]. The other variants keep the
+/// positions by which these two are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Cause {
     /// It was silent for the retention time, an operator dropped its chain, or it was removed by
