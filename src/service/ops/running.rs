@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::{
     Backend, BackupFile, NoBackup,
-    api::{Chains, Digest, Member, Status},
+    api::{Chains, Digest, LeaderChange, Member, Status},
     gauges,
     link_health::LinkHealth,
 };
@@ -151,12 +151,16 @@ fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
         let open = metrics.connections.with_label_values(&[listener]).get();
         (listener.into(), u64::try_from(open).unwrap_or(0))
     });
+    let timeline = cluster.handshaker.timeline();
+    let changes = timeline.changes().into_iter();
+    let changes = changes.map(|((term, leader), ago_ms)| LeaderChange { leader, term, ago_ms });
     let members = now.members.into_iter().map(|(node, known)| Member {
         node,
         address: known.member.raft_addr,
         voter: known.voter,
         lag: known.lag,
         silent_ms: known.silence.map(|silence| silence.as_millis() as u64),
+        started_ms: timeline.started_ms(node),
         newest_rules: known.newest_rules.map(|rules| rules.0),
     });
     Status {
@@ -165,6 +169,7 @@ fn status(cluster: &Cluster, metrics: &Metrics) -> Status {
         node: now.node,
         role: now.role.into(),
         leader: now.leader,
+        leader_changes: changes.collect(),
         term: now.term,
         last_log_index: now.last_log_index,
         applied_index: now.applied_index,

@@ -36,6 +36,7 @@ use std::{
     time::Duration,
 };
 
+use openraft::vote::RaftLeaderId as _;
 use tokio::{
     io::AsyncWriteExt as _,
     sync::{Notify, watch},
@@ -53,10 +54,13 @@ use crate::{
         ids::{InstanceId, StoreId},
         log, mutex, runtime,
     },
-    cluster::rpc::{
-        hello::{self, Hello, Known, OLDEST_SERVED, PeerFacts, PeerRefusal},
-        progress::{Acknowledged, Progress},
-        transport::{Lane, NodeName, Stream},
+    cluster::{
+        liveness::timeline::ClusterTimeline,
+        rpc::{
+            hello::{self, HandshakeTrailer, Hello, Known, OLDEST_SERVED, PeerFacts, PeerRefusal},
+            progress::{Acknowledged, Progress},
+            transport::{Lane, NodeName, Stream},
+        },
     },
     net::directory::ClientAddrs,
     registry::{Registry, Rules},
@@ -107,6 +111,7 @@ struct Inner {
     own_addrs: OnceLock<ClientAddrs>,
     /// The client listeners of each peer, from its latest accepted handshake.
     peer_addrs: watch::Sender<BTreeMap<InstanceId, ClientAddrs>>,
+    timeline: ClusterTimeline,
 }
 
 impl std::fmt::Debug for Handshaker {
@@ -146,6 +151,8 @@ impl Handshaker {
         // If there is no randomness, every process gets the same id. Peers then cannot detect a
         // rolled-back data directory, and only this instance's own check remains.
         let run = runtime::random().unwrap_or_default() as u64;
+        let voted_for = held.vote.leader_id;
+        let stored = (voted_for.term(), InstanceId(*voted_for.node_id()));
         Self(Arc::new(Inner {
             me,
             store,
@@ -164,6 +171,7 @@ impl Handshaker {
             settled: AtomicBool::new(false),
             own_addrs: OnceLock::new(),
             peer_addrs: watch::Sender::default(),
+            timeline: ClusterTimeline::new(me.node, stored),
         }))
     }
 
@@ -172,8 +180,14 @@ impl Handshaker {
         self.0.own_addrs.get_or_init(|| addrs);
     }
 
-    fn own_addrs(&self) -> &ClientAddrs {
-        self.0.own_addrs.get_or_init(ClientAddrs::default)
+    fn own_trailer(&self) -> HandshakeTrailer {
+        let addrs = self.0.own_addrs.get_or_init(ClientAddrs::default).clone();
+        HandshakeTrailer { addrs, timeline: Some(self.0.timeline.report()) }
+    }
+
+    /// Returns when the instances started, and when the leader changed.
+    pub(crate) fn timeline(&self) -> &ClusterTimeline {
+        &self.0.timeline
     }
 
     /// Returns the client listeners of the peers.
@@ -187,8 +201,9 @@ impl Handshaker {
         stream: &mut Box<dyn Stream>,
         VerifiedPeer { peer, lane }: VerifiedPeer,
         facts: &PeerFacts,
-        addrs: ClientAddrs,
+        HandshakeTrailer { addrs, timeline }: HandshakeTrailer,
     ) {
+        self.0.timeline.learn(peer, timeline);
         self.0.peers.accept(peer, facts).attach(stream, lane);
         self.0.peer_addrs.send_if_modified(|all| all.insert(peer, addrs.clone()) != Some(addrs));
     }
@@ -527,9 +542,9 @@ impl Handshaker {
     ) -> io::Result<()> {
         let refused = |why: String| io::Error::new(io::ErrorKind::ConnectionAborted, why);
         let hello = Hello { lane, from: self.0.me, to, facts: self.facts(to, None) };
-        stream.write_all(&hello.encode(self.own_addrs())).await?;
+        stream.write_all(&hello.encode(&self.own_trailer())).await?;
         stream.flush().await?;
-        let (refusal, facts, addrs) = hello::receive(stream).await?;
+        let (refusal, facts, trailer) = hello::receive(stream).await?;
         let mut judged = Ok(());
         if let Some(facts) = &facts {
             judged = self.identify(to, facts).await;
@@ -555,7 +570,7 @@ impl Handshaker {
             }
             return Err(refused(refusal.words().to_owned()));
         }
-        self.accept(stream, VerifiedPeer { peer: to, lane }, &facts, addrs);
+        self.accept(stream, VerifiedPeer { peer: to, lane }, &facts, trailer);
         if lane == Lane::Calls {
             self.0.peers.reached(to);
         }
@@ -583,7 +598,7 @@ impl Handshaker {
     ) -> Result<VerifiedPeer, HandshakeError> {
         let refuse = HandshakeError::Refused;
         let broken = |_: io::Error| HandshakeError::Refused(PeerRefusal::Preamble);
-        let (version, hello, addrs) = match Hello::read(stream).await {
+        let (version, hello, trailer) = match Hello::read(stream).await {
             Ok(read) => read,
             Err(refusal) => {
                 if refusal == PeerRefusal::Version {
@@ -605,7 +620,7 @@ impl Handshaker {
         if judged.is_ok() {
             self.learn(peer, &hello.facts);
         }
-        let answer = hello::encode_answer(version, judged.err(), &own_facts, self.own_addrs());
+        let answer = hello::encode_answer(version, judged.err(), &own_facts, &self.own_trailer());
         stream.write_all(&answer).await.map_err(broken)?;
         stream.flush().await.map_err(broken)?;
         judged.map_err(refuse)?;
@@ -619,7 +634,7 @@ impl Handshaker {
             return Err(HandshakeError::Declined(refusal));
         }
         let verified = VerifiedPeer { peer, lane: hello.lane };
-        self.accept(stream, verified, &hello.facts, addrs);
+        self.accept(stream, verified, &hello.facts, trailer);
         self.0.peers.arrived(peer);
         self.confirm_own_address(Some(peer));
         Ok(verified)

@@ -4,5 +4,6 @@ pub(super) mod connectivity;
 pub mod lease;
 pub(super) mod stalls;
 pub(crate) mod ticker;
+pub(crate) mod timeline;
 pub mod timeouts;
 pub(super) mod transfers;

@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
     Response, RpcFrameReader, RpcRequest, frame,
-    hello::{Hello, Known, PeerFacts, VERSION, receive},
+    hello::{HandshakeTrailer, Hello, Known, PeerFacts, VERSION, receive},
     progress::Progress,
 };
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
         limits::RPC_FRAME_BYTES_MAX,
     },
     cluster::{
+        liveness::timeline::TimelineReport,
         rpc::transport::{Lane, NodeName},
         service::check_author,
     },
@@ -39,7 +40,8 @@ fn hello(lane: Lane, known: Known) -> Vec<u8> {
     let from = NodeName { cluster: ClusterId(5), node: InstanceId(2) };
     let at = "192.0.2.1:8081".parse().expect("an address");
     let addrs = ClientAddrs { chains: vec![(at, ChainName::default())], reflectors: vec![at] };
-    Hello { lane, from, to: InstanceId(1), facts }.encode(&addrs)
+    let timeline = Some(TimelineReport { started_ms: 9, changes: vec![((3, InstanceId(2)), 7)] });
+    Hello { lane, from, to: InstanceId(1), facts }.encode(&HandshakeTrailer { addrs, timeline })
 }
 
 #[test]
@@ -59,9 +61,9 @@ fn hello_of_a_stranger() {
         let read = Hello::read(&mut arriving).now_or_never().expect("all bytes are there");
         let mut arriving = Arriving::new(input, chance);
         drop(receive(&mut arriving).now_or_never().expect("all bytes are there"));
-        let Ok((version, hello, addrs)) = read else { return false };
+        let Ok((version, hello, trailer)) = read else { return false };
         assert!(version >= VERSION);
-        let again = hello.encode(&addrs);
+        let again = hello.encode(&trailer);
         let again = Hello::read(&mut again.as_slice()).now_or_never().expect("it is there");
         assert_eq!(again.map(|(version, hello, _)| (version, hello)), Ok((VERSION, hello)));
         true

@@ -10,8 +10,8 @@
 //! The first body is a [`Hello`], and the other two are [`PeerFacts`]. The first message carries
 //! the highest version that the dialler supports; the response carries the lower of the two, which
 //! both then use. A refusal of 0 means accepted; any other value ends the connection. Readers
-//! ignore trailing fields, so later versions can add some. The first such field, in the hello and
-//! the response, is the sender's client listeners.
+//! ignore trailing fields, so later versions can add some. The hello and the response end with
+//! such fields: a [`HandshakeTrailer`].
 //!
 //! This module checks only the syntax.
 //! `Handshaker` decides whether to accept the
@@ -25,7 +25,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use super::progress::Progress;
 use crate::{
     base::ids::{HistoryId, InstanceId, StoreId},
-    cluster::rpc::transport::{Lane, NodeName},
+    cluster::{
+        liveness::timeline::TimelineReport,
+        rpc::transport::{Lane, NodeName},
+    },
     net::directory::ClientAddrs,
     registry::Rules,
     storage::ClusterId,
@@ -46,7 +49,7 @@ pub(in crate::cluster) const OLDEST_SERVED: Rules = Rules::V13;
 /// The size of the header: magic, version, refusal and length.
 const HEAD_BYTES: usize = 13;
 
-/// The size limit of a body. A hello without listeners has about 120 bytes.
+/// The size limit of a body. A hello without listeners has about 200 bytes.
 const BODY_BYTES_MAX: usize = 1024;
 
 /// The most bytes of a body that client listeners may take. A longer list could make the body
@@ -219,6 +222,27 @@ pub struct Hello {
     pub facts: PeerFacts,
 }
 
+/// The fields after the facts of a hello or its response. They play no part in the verdict.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct HandshakeTrailer {
+    /// The addresses at which the sender listens for clients.
+    pub(crate) addrs: ClientAddrs,
+    /// When the sender started, and when the leader changed. Release 0.7.0 does not send it.
+    pub(crate) timeline: Option<TimelineReport>,
+}
+
+impl HandshakeTrailer {
+    fn fields(&self) -> impl Serialize {
+        (truncated(&self.addrs), &self.timeline)
+    }
+
+    /// Decodes the fields that are there. The dialler's final verdict has none.
+    fn decode(bytes: &[u8]) -> Self {
+        let (addrs, rest) = postcard::take_from_bytes(bytes).unwrap_or_default();
+        Self { addrs, timeline: postcard::from_bytes(rest).unwrap_or_default() }
+    }
+}
+
 /// The wire format of a hello.
 #[derive(Serialize, Deserialize)]
 struct Body {
@@ -246,9 +270,9 @@ impl Hello {
         }
     }
 
-    /// Encodes the hello as the first message of a connection, with the sender's client listeners.
-    pub(crate) fn encode(&self, addrs: &ClientAddrs) -> Vec<u8> {
-        encode(VERSION, None, &(self.body(), truncated(addrs)))
+    /// Encodes the hello as the first message of a connection.
+    pub(crate) fn encode(&self, trailer: &HandshakeTrailer) -> Vec<u8> {
+        encode(VERSION, None, &(self.body(), trailer.fields()))
     }
 
     fn body(&self) -> Body {
@@ -263,7 +287,7 @@ impl Hello {
         Body { lane, cluster, from, to, facts }
     }
 
-    fn decode(body: &[u8]) -> Option<(Self, ClientAddrs)> {
+    fn decode(body: &[u8]) -> Option<(Self, HandshakeTrailer)> {
         let (body, rest): (Body, _) = postcard::take_from_bytes(body).ok()?;
         let lane = match body.lane {
             1 => Lane::Append,
@@ -274,18 +298,19 @@ impl Hello {
         };
         let cluster = ClusterId(u128::from_le_bytes(body.cluster));
         let from = NodeName { cluster, node: InstanceId(body.from) };
-        Some((Self { lane, from, to: InstanceId(body.to), facts: body.facts }, client_addrs(rest)))
+        let hello = Self { lane, from, to: InstanceId(body.to), facts: body.facts };
+        Some((hello, HandshakeTrailer::decode(rest)))
     }
 
     /// Reads a hello from a new connection. Returns the sender's highest version, the hello, and
-    /// the addresses at which the sender listens for clients.
+    /// its trailer.
     ///
     /// # Errors
     /// [`PeerRefusal::Preamble`] if reading fails or the bytes are not a hello,
     /// [`PeerRefusal::Version`] if its version is too old.
     pub(crate) async fn read(
         input: &mut (impl AsyncRead + Unpin),
-    ) -> Result<(u16, Self, ClientAddrs), PeerRefusal> {
+    ) -> Result<(u16, Self, HandshakeTrailer), PeerRefusal> {
         // Check the version before reading the rest of the header. Version 1 has the same layout
         // only up to that field, and may send fewer bytes than this version expects.
         let mut begin = [0; 10];
@@ -299,8 +324,8 @@ impl Hello {
             return Err(PeerRefusal::Version);
         }
         let (_, body) = read_rest(input).await.map_err(|_| PeerRefusal::Preamble)?;
-        let (hello, addrs) = Self::decode(&body).ok_or(PeerRefusal::Preamble)?;
-        Ok((version, hello, addrs))
+        let (hello, trailer) = Self::decode(&body).ok_or(PeerRefusal::Preamble)?;
+        Ok((version, hello, trailer))
     }
 }
 
@@ -323,14 +348,14 @@ pub async fn send(
     output.flush().await
 }
 
-/// Encodes the listener's response to a hello, with the addresses at which it listens for clients.
+/// Encodes the listener's response to a hello.
 pub(crate) fn encode_answer(
     version: u16,
     refusal: Option<PeerRefusal>,
     facts: &PeerFacts,
-    addrs: &ClientAddrs,
+    trailer: &HandshakeTrailer,
 ) -> Vec<u8> {
-    encode(version.min(VERSION), refusal, &(facts, truncated(addrs)))
+    encode(version.min(VERSION), refusal, &(facts, trailer.fields()))
 }
 
 /// Shortens the lists of chain listeners and reflectors until they fit `CLIENT_ADDRS_BYTES_MAX`.
@@ -344,19 +369,14 @@ fn truncated(addrs: &ClientAddrs) -> ClientAddrs {
     addrs
 }
 
-/// Decodes the listeners that follow the facts. The dialler's final verdict has none.
-fn client_addrs(rest: &[u8]) -> ClientAddrs {
-    postcard::from_bytes(rest).unwrap_or_default()
-}
-
 /// Reads the listener's response to our hello, or the dialler's final verdict on our response: an
-/// optional refusal, the peer's facts, and the addresses at which it listens for clients.
+/// optional refusal, the peer's facts, and the trailer.
 ///
 /// # Errors
 /// If the connection fails, or carries an invalid message.
 pub(crate) async fn receive(
     input: &mut (impl AsyncRead + Unpin),
-) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>, ClientAddrs)> {
+) -> io::Result<(Option<PeerRefusal>, Option<PeerFacts>, HandshakeTrailer)> {
     let refused = |why: &str| io::Error::new(io::ErrorKind::PermissionDenied, why);
     let mut begin = [0; 10];
     input.read_exact(&mut begin).await?;
@@ -370,11 +390,11 @@ pub(crate) async fn receive(
     }
     let (code, body) = read_rest(input).await?;
     let (facts, rest) = postcard::take_from_bytes::<PeerFacts>(&body).ok().unzip();
-    let addrs = client_addrs(rest.unwrap_or_default());
+    let trailer = HandshakeTrailer::decode(rest.unwrap_or_default());
     match (code, PeerRefusal::of(code)) {
         (0, _) if facts.is_none() => Err(refused("it sent no handshake")),
-        (0, _) => Ok((None, facts, addrs)),
-        (_, Some(refusal)) => Ok((Some(refusal), facts, addrs)),
+        (0, _) => Ok((None, facts, trailer)),
+        (_, Some(refusal)) => Ok((Some(refusal), facts, trailer)),
         (_, None) => Err(refused("it refuses this instance, for a reason unknown to this version")),
     }
 }
@@ -447,9 +467,9 @@ mod tests {
             let hello = Hello {
                 lane, from: name(cluster, from), to: InstanceId(to), facts: facts(store),
             };
-            prop_assert_eq!(read(&hello.encode(&ClientAddrs::default())), Ok((VERSION, hello)));
+            prop_assert_eq!(read(&hello.encode(&HandshakeTrailer::default())), Ok((VERSION, hello)));
             // A later version may append fields, which this version ignores.
-            let mut longer = hello.encode(&ClientAddrs::default());
+            let mut longer = hello.encode(&HandshakeTrailer::default());
             let later = &later[..later.len().min(100)];
             longer.extend(later);
             let length = (longer.len() - HEAD_BYTES) as u16;
@@ -471,20 +491,26 @@ mod tests {
     #[tokio::test]
     async fn client_listeners_are_optional_and_never_make_a_hello_too_long() {
         let read = async |bytes: Vec<u8>| {
-            let (_, hello, addrs) = Hello::read(&mut &*bytes).await.unwrap();
-            (hello, addrs)
+            let (_, hello, trailer) = Hello::read(&mut &*bytes).await.unwrap();
+            (hello, trailer)
         };
         let hello = hello(5, 2, 1);
         assert_eq!(
-            read(hello.encode(&ClientAddrs::default())).await,
-            (hello, ClientAddrs::default())
+            read(hello.encode(&HandshakeTrailer::default())).await,
+            (hello, HandshakeTrailer::default())
         );
         let address = "[2001:db8::1]:60000".parse().unwrap();
         let chain = (address, crate::base::ids::ChainName::parse(&"x".repeat(64)).unwrap());
-        let addrs =
-            |n| ClientAddrs { chains: vec![chain.clone(); n], reflectors: vec![address; n] };
+        let changes = vec![((u64::MAX, InstanceId(u64::MAX)), u64::MAX); 5];
+        let addrs = |n| HandshakeTrailer {
+            addrs: ClientAddrs { chains: vec![chain.clone(); n], reflectors: vec![address; n] },
+            timeline: Some(TimelineReport { started_ms: u64::MAX, changes: changes.clone() }),
+        };
         assert_eq!(read(hello.encode(&addrs(2))).await, (hello, addrs(2)));
         assert_eq!(read(hello.encode(&addrs(50))).await, (hello, addrs(6)));
+        // Release 0.7.0 ends its hello after the listeners.
+        let released = encode(VERSION, None, &(hello.body(), addrs(2).addrs));
+        assert_eq!(read(released).await, (hello, HandshakeTrailer { timeline: None, ..addrs(2) }));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Follows Raft's state: exports it as metrics, logs changes of leader, and passes membership
+//! Follows Raft's state: exports it as metrics, records changes of leader, and passes membership
 //! changes on to the handshake.
 
 use openraft::{Raft, RaftMetrics, ServerState, async_runtime::WatchReceiver};
@@ -54,6 +54,10 @@ impl<'a> RaftObserver<'a> {
                     }
                     let term = now.current_term;
                     log::info!(leader = id, term, "instance {id} leads the cluster");
+                }
+                // The same instance may win again, in a later term.
+                if let Some(id) = now.current_leader {
+                    self.handshaker.timeline().observe((now.current_term, InstanceId(id)));
                 }
                 leader = now.current_leader.or(leader);
                 if let Err(fatal) = &now.running_state {

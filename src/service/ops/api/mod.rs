@@ -24,7 +24,7 @@ pub use self::{
     explain::{EventLogStats, Explanation, HistoryEvent},
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     room::BanReport,
-    status::{Chains, Digest, Member, Status},
+    status::{Chains, Digest, LeaderChange, Member, Status},
     transport::{
         ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport, seats_of,
     },

@@ -51,6 +51,10 @@ pub struct Status {
     /// The leader's id; null unless this instance is in contact with a leader.
     #[schema(value_type = Option<u64>, required)]
     pub leader: Option<InstanceId>,
+    /// The last five elections and handovers at most, newest first; absent if there was none. The
+    /// instances pass them on in memory, so they are lost only if all instances stop at once.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub leader_changes: Vec<LeaderChange>,
     /// The raft term.
     pub term: u64,
     /// The index of the last entry in this instance's log.
@@ -74,6 +78,18 @@ pub struct Status {
     /// The digest of the registry; only in `/status?digest`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub registry: Option<Digest>,
+}
+
+/// The start of an instance's term as the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LeaderChange {
+    /// The id of the new leader. It may be the previous leader, if that was elected again.
+    #[schema(value_type = u64)]
+    pub leader: InstanceId,
+    /// The raft term.
+    pub term: u64,
+    /// Milliseconds since the change.
+    pub ago_ms: u64,
 }
 
 /// A digest of the registry. Instances that have applied the same entries must report the same
@@ -103,6 +119,10 @@ pub struct Member {
     /// message every second, so above 3,000 the member is down or unreachable from this instance.
     #[schema(required)]
     pub silent_ms: Option<u64>,
+    /// Milliseconds since its process started; absent until this instance has been in contact with
+    /// it, and for release 0.7.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_ms: Option<u64>,
     /// The newest rules version that it supports. The leader knows this of the members it has
     /// queried; other instances know only their own.
     #[schema(required)]
