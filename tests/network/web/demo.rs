@@ -1,10 +1,11 @@
 //! `make demo` and `make demo-wifi`, with a laptop and a phone on one home network.
 
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::{
     Desk,
-    browser::{Browser, Tab, build_package},
+    browser::{Browser, SITE, Tab, build_package},
 };
 use crate::{
     manual::{ROOT, blocks, page},
@@ -15,7 +16,7 @@ use crate::{
         privileged::require,
         python::wheel_python,
     },
-    terminal::Terminal,
+    terminal::{Terminal, chat, open_shell},
 };
 
 const LAPTOP_IP: &str = "192.168.1.2";
@@ -125,6 +126,73 @@ fn a_phone_on_the_wifi_chats_with_the_laptops_tab() {
     demo.signal("INT");
     demo.close();
     eventually_eq("the demo and its instance stop", || exposed(laptop), [""; 0]);
+}
+
+/// The only instance has the port of the second instance of `EMNetChain dev`.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn the_demo_keeps_an_early_line_joins_without_the_first_instance_and_shows_a_removal() {
+    build_package();
+    let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
+    let host = net.add(1, Access::Home);
+    let shell = |typed: &str| open_shell(host, dir.path(), &format!("exec EMNetChain {typed}"));
+    let browser = Browser::start(host);
+    let ada = browser.open(&format!("{SITE}/demo/?name=ada"));
+    ada.ask("type", "early\n");
+
+    let _service = shell("--chain-addr 127.0.0.1:8083 --dis-addr 127.0.0.1:8082");
+    ada.expect("/^ada .* in the room chat$/.test(document.getElementById('status').textContent)");
+    ada.ask("type", "\n");
+    ada.expect(&format!("{CHAT}.endsWith('adaearly')"));
+
+    let id = ada.run("/n[0-9]+/.exec(document.getElementById('status').textContent)[0]");
+    shell(&format!("room ban chat --member {} --for 0s --reason spam", id.as_str().unwrap()))
+        .succeed();
+    ada.expect(&format!("{CHAT}.includes('spam')"));
+    assert_eq!(ada.run("document.querySelectorAll('#members li, #line:enabled').length"), 0);
+    ada.run("setTimeout(() => document.getElementById('rejoin').click())");
+    // A script cannot run in the page while it reloads.
+    shell("room watch chat").expect("ada");
+}
+
+/// `EMNETCHAIN_SCREENSHOTS` may name a folder for pictures of the page.
+#[test]
+#[ignore = "needs root, nft, dnsmasq, chromium, npm, clang"]
+fn the_demo_lays_out_right_to_left_text_and_leaves_a_reader_in_place() {
+    const LIST: &str = "document.getElementById('chat')";
+    const IS_AT_END: &str = "(({ scrollHeight, scrollTop, clientHeight }) =>
+        scrollHeight - scrollTop - clientHeight < 2)(document.getElementById('chat'))";
+    build_package();
+    let desk = Desk::new("");
+    let host = desk.net.host(1);
+    let browser = Browser::start(host);
+    let ada = enter(&browser, &format!("{SITE}/demo/"), "ada");
+    let bob = Terminal::start(chat(host, "emnet://127.0.0.1/chat", "שרה"));
+    bob.expect("you joined as");
+    let say = |line: &str| {
+        bob.type_line(line);
+        ada.expect(&format!("{CHAT}.endsWith('{line}')"));
+    };
+    (1..40).for_each(|number| bob.type_line(&format!("line {number}")));
+    say("👩\u{200d}👩\u{200d}👧 <b>family</b>");
+    say("שלום, world!");
+    assert_eq!(ada.run(&format!("{LIST}.lastChild.lastChild.matches(':dir(rtl)')")), true);
+    for size in [[1280, 700], PHONE_SCREEN] {
+        // The list shrinks, as it does for a phone's keyboard, and still follows.
+        ada.ask("resize", json!(size));
+        say(&format!("مرحبا بالعالم، هذه رسالة طويلة تمتد على أكثر من سطر واحد {}!", size[0]));
+        assert_eq!(ada.run(IS_AT_END), true);
+        if let Ok(folder) = std::env::var("EMNETCHAIN_SCREENSHOTS") {
+            ada.ask("screenshot", format!("{folder}/demo-{}.png", size[0]));
+        }
+    }
+
+    ada.run(&format!("{LIST}.scrollTop = 50"));
+    say("unread");
+    assert_eq!(ada.run(&format!("{LIST}.scrollTop")), 50);
+    ada.ask("type", "an answer\n");
+    say("read");
+    assert_eq!(ada.run(IS_AT_END), true);
 }
 
 #[test]

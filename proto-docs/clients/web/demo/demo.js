@@ -11,6 +11,8 @@ const CHAT_LINES_MAX = 500;
 const NAME_BYTES_MAX = 32;
 /** A phone that changes its network, or a tab that is frozen, stays a member for this long. */
 const GRACE_MS = 20_000;
+/** The ports of the three instances of `EMNetChain dev`, which listen only on loopback. */
+const DEV_PORTS = [8081, 8083, 8085];
 
 /** @param {string} id */
 const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
@@ -23,19 +25,32 @@ function label(className, text) {
   return Object.assign(document.createElement("bdi"), { className, textContent: text });
 }
 
-/** @param {(HTMLElement | string)[]} parts */
+/** @param {HTMLElement[]} parts */
 function item(...parts) {
   const element = document.createElement("li");
   element.append(...parts);
   return element;
 }
 
-/** @param {(HTMLElement | string)[]} parts */
-function addLine(...parts) {
-  const chat = byId("chat");
-  chat.append(item(...parts));
-  if (chat.childElementCount > CHAT_LINES_MAX) chat.firstElementChild?.remove();
+const chat = byId("chat");
+/** Where the page has last scrolled the chat to, or infinity once the reader has scrolled up. */
+let followedTop = 0;
+
+function scrollToEnd() {
   chat.scrollTop = chat.scrollHeight;
+  followedTop = chat.scrollTop;
+}
+
+/** @param {HTMLElement[]} parts */
+function addLine(...parts) {
+  const endTop = chat.scrollHeight - chat.clientHeight;
+  // A phone's keyboard can hide the end although the reader has not scrolled.
+  const isFollowing = chat.scrollTop + 2 >= Math.min(followedTop, endTop);
+  const line = chat.appendChild(item(...parts));
+  if (chat.childElementCount > CHAT_LINES_MAX) chat.firstElementChild?.remove();
+  if (isFollowing) scrollToEnd();
+  else followedTop = Infinity;
+  return line;
 }
 
 /** @param {Error} error */
@@ -43,8 +58,28 @@ function showError(error) {
   byId("status").textContent = error.message;
 }
 
+/**
+ * Shows that this page is not a member, and will not become one by itself.
+ * @param {string} why
+ */
+function showEnd(why) {
+  byId("status").textContent = "Not in the room";
+  addLine(label("note", why));
+  scrollToEnd();
+  byId("members").replaceChildren();
+  byId("cursors").replaceChildren();
+  byId("send").toggleAttribute("disabled", true);
+  byId("send").hidden = true;
+  byId("line").toggleAttribute("disabled", true);
+  byId("rejoin").hidden = false;
+}
+
+byId("rejoin").addEventListener("click", () => location.reload());
+
 const query = new URLSearchParams(location.search);
-const url = query.get("url") ?? `ws://${location.hostname}:8081/chat`;
+const ports = ["127.0.0.1", "localhost"].includes(location.hostname) ? DEV_PORTS : DEV_PORTS.slice(0, 1);
+// With a list of URLs, the page also joins while an instance is down.
+const url = query.get("url") ?? ports.map((port) => `ws://${location.hostname}:${port}/chat`).join();
 const name = query.get("name") ?? (sessionStorage.name ??= `guest-${Math.floor(Math.random() * 1000)}`);
 byId("command").textContent = `EMNetChain node ${url} --stdin`;
 
@@ -65,13 +100,16 @@ byId("rename").addEventListener("submit", (event) => {
   query.set("name", nameField.value);
   leave().catch(showError).finally(() => location.replace(`?${query}`));
 });
+byId("set-name").toggleAttribute("disabled", false);
 
 /** @returns {Promise<import("../dist/index.js").Node>} */
 function joinOnceItRuns() {
   return join(url, { name, data: DRAWS_CURSORS, graceMs: GRACE_MS, watchAway: true }).catch((error) => {
     showError(error);
     if (error instanceof EMNetChainError && error.code === "unavailable") return joinOnceItRuns();
-    throw error;
+    showEnd(error.message);
+    // Waits for a reload, because the rest of the page needs a node.
+    return new Promise(() => undefined);
   });
 }
 
@@ -139,20 +177,24 @@ byId("form").addEventListener("submit", (event) => {
   const line = /** @type {HTMLInputElement} */ (byId("line"));
   if (!line.value) return;
   // The form of `EMNetChain node`.
-  node.broadcast(`${name}: ${line.value}`).catch(showError);
-  addLine(nameOf(node.id), line.value);
+  const sent = node.broadcast(`${name}: ${line.value}`);
+  const shown = addLine(nameOf(node.id), label("", line.value));
+  sent.catch((error) => shown.append(label("note", `not sent: ${error.message}`)));
+  scrollToEnd();
   line.value = "";
 });
+byId("send").toggleAttribute("disabled", false);
 
-const refresh = setInterval(() => showMembers().catch(showError), 500);
+// It fails only once the node has ended, which the loop below reports.
+const refresh = setInterval(() => showMembers().catch(() => undefined), 500);
 try {
   for await (const event of node) {
     if (event.type === "message" && event.isBroadcast) {
       const prefix = `${names.get(event.from ?? "")}: `;
       const text = event.text.startsWith(prefix) ? event.text.slice(prefix.length) : event.text;
-      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), text);
+      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), label("", text));
     } else if (event.type === "message" && event.isReliable) {
-      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), label("note", "to you: "), event.text);
+      addLine(event.key && event.from ? nameOf(event.from) : label("note", "not verified: "), label("note", "to you: "), label("", event.text));
     } else if (event.type === "message" && event.bytes.length === CURSOR_BYTES) {
       showCursor(event.from ?? "", event.bytes);
     } else if (event.type === "joined") {
@@ -167,10 +209,11 @@ try {
     } else if (event.type === "gap") {
       addLine(label("note", `missed up to ${event.messages} messages`));
     } else if (event.type === "status") {
-      byId("status").textContent = event.trouble?.text ?? `${name} (${node.id}) at ${url}`;
+      if (event.trouble) byId("status").textContent = event.trouble.text;
+      else byId("status").replaceChildren(label("", name), ` (${node.id}) in the room ${node.room || "default"}`);
     }
   }
 } catch (error) {
-  showError(/** @type {Error} */ (error));
+  showEnd(/** @type {Error} */ (error).message);
 }
 clearInterval(refresh);
