@@ -48,7 +48,10 @@ pub(super) use self::{
     request::{COOKIE, cookie, would_expose_token},
     throttle::{SourceThrottle, TokenThrottle, too_many_requests},
 };
-use super::{json, sign_in};
+use super::{
+    json,
+    sign_in::{self, SignInPrompt},
+};
 use crate::server::RoomOptions;
 
 /// The source address of a connection, as a request extension.
@@ -232,7 +235,13 @@ pub(super) async fn authorise(
             let why = denial.describe(token.is_local(), UserAgent::of(request.headers()));
             let why = refusal.map_or_default(|it| format!("{it}; or else: ")) + &why;
             if route == "/" && request.method() != Method::POST {
-                return sign_in::ask(would_expose_token(&request), StatusCode::FORBIDDEN, &why);
+                let why = match denial {
+                    Denial::CrossSite | Denial::WrongToken => SignInPrompt::Error(&why),
+                    Denial::NeedsToken | Denial::Remote | Denial::Forwarded | Denial::OtherHost => {
+                        SignInPrompt::Greeting("Sign in to see the status page")
+                    }
+                };
+                return sign_in::ask(would_expose_token(&request), StatusCode::FORBIDDEN, why);
             }
             let mut response = json::error_response(StatusCode::FORBIDDEN, why);
             if let Some(file) = token.file_header().filter(|_| facts.is_direct()) {

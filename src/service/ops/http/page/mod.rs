@@ -1,7 +1,7 @@
 //! Serves the status page, a live view of the cluster and its chains, and handles sign-in. The page
 //! is plain HTML, CSS and JavaScript embedded in the binary, and contacts only this instance.
 //!
-//! Repair ids and chain names are untrusted input. The page inserts them only as text. As defence
+//! Names, users and repair ids are untrusted input. The page inserts them only as text. As defence
 //! in depth, its Content Security Policy allows no other scripts and no requests to other origins.
 
 use std::future::ready;
@@ -15,7 +15,13 @@ use axum::{
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use super::{HttpSources, access, json::LimitedBody, no_store, route::ApiRoute, sign_in};
+use super::{
+    HttpSources, access,
+    json::LimitedBody,
+    no_store,
+    route::ApiRoute,
+    sign_in::{self, SignInPrompt},
+};
 
 /// The page's Content Security Policy: same-origin scripts, styles and requests, and no framing.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
@@ -40,6 +46,7 @@ pub(super) fn routes() -> Vec<ApiRoute> {
         file("/page/main.js", "getPageMain", SCRIPT, include_str!("main.js")),
         file("/page/draw.js", "getPageDraw", SCRIPT, include_str!("draw.js")),
         file("/page/words.js", "getPageWords", SCRIPT, include_str!("words.js")),
+        file("/page/sign-in.js", "getPageSignIn", SCRIPT, include_str!("sign-in.js")),
         file("/page/style.css", "getPageStyle", STYLE, include_str!("style.css")),
         ApiRoute::get("/sign-in", "getSignInForm", form).summary("Get the sign-in form").text(
             200,
@@ -66,7 +73,7 @@ struct SignInForm {
 /// Shows the form on request, for a user who already has access but wants to see repair ids.
 async fn form(request: Request) -> Response {
     let is_exposed = access::would_expose_token(&request);
-    sign_in::ask(is_exposed, StatusCode::OK, "sign in with the admin token to see repair ids")
+    sign_in::ask(is_exposed, StatusCode::OK, SignInPrompt::Greeting("Sign in to see repair ids"))
 }
 
 /// Exchanges the token in the form for a cookie.
@@ -83,7 +90,7 @@ async fn sign_in(
         return access::too_many_requests(wait);
     }
     if !is_valid {
-        return sign_in::form(StatusCode::FORBIDDEN, "invalid admin token");
+        return sign_in::form(StatusCode::FORBIDDEN, SignInPrompt::Error("invalid admin token"));
     }
     let cookie = access::cookie(&token, &headers);
     // A relative redirect also works under a proxy's path prefix.
