@@ -49,6 +49,10 @@ const FAINT: &str = "
         .filter(([contrast]) => contrast < 4.5)
         .map(([contrast, text]) => `${contrast.toFixed(1)}: ${text}`);";
 
+/// WebDriver's codes for keys.
+pub(crate) const ESCAPE: char = '\u{e00c}';
+pub(crate) const TAB: char = '\u{e004}';
+
 /// A separate browser process with one window.
 pub(crate) struct Browser {
     driver: Child,
@@ -152,6 +156,24 @@ impl Browser {
              return missing.length ? `${{missing}} is not in: ${{text}}` : '';"
         );
         self.until(&has_all, &json!(""));
+    }
+
+    /// Waits until an element is wholly on the screen, and no other element covers its middle.
+    pub(crate) fn until_in_sight(&self, selector: &str) {
+        let is_in_sight = format!(
+            "const element = document.querySelector({selector:?});
+             const {{ top, bottom, left, right }} = element?.getBoundingClientRect() ?? {{}};
+             return top >= 0 && bottom <= innerHeight && element.contains(
+                 document.elementFromPoint((left + right) / 2, (top + bottom) / 2));"
+        );
+        self.until(&is_in_sight, &json!(true));
+    }
+
+    /// Presses a key, wherever the focus is.
+    pub(crate) fn press(&self, key: char) {
+        let actions = ["keyDown", "keyUp"].map(|kind| json!({ "type": kind, "value": key }));
+        let keyboard = json!({ "type": "key", "id": "keyboard", "actions": actions });
+        self.ask("actions", &json!({ "actions": [keyboard] }));
     }
 
     /// Clicks the first element that a selector finds.

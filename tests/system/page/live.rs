@@ -10,6 +10,7 @@ use super::{
     browser::Browser,
     crowd::{chain_of, join, sockets},
     require_browser,
+    search::search,
 };
 use crate::support::{
     Client, Member, Service, chain, identity::identified, reconnect, repaired, told,
@@ -61,8 +62,8 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     browser.until_text(".client:first-child .transport", &["direct", "unencrypted"]);
     browser.until_text("#begin", &["Oldest member"]);
     browser.until_text("#cluster-title", &["Instances"]);
-    browser.until_text("#summary", &["3 members"]);
-    browser.until_text(".standing", &["legacy client"]);
+    browser.until_text("#summary", &["3 plain JSON clients"]);
+    browser.until_text(".standing", &["plain JSON client"]);
     browser.assert_readable_everywhere("three");
 
     // Mark the page and focus a button. Later updates must keep both the mark and the focus.
@@ -90,7 +91,7 @@ fn privileged_a_chain_is_drawn_while_it_grows_breaks_and_heals() {
     assert_eq!(before.rest(), repaired(&members[3].tail()));
     assert_eq!(after.rest(), repaired(&members[1].head()));
     browser.until(HEADS, &heads(&[members[0], members[1], members[3], members[4]]));
-    browser.until_text("#summary", &["4 members", "1 more cut off"]);
+    browser.until_text("#summary", &["4 plain JSON clients", "1 more cut off"]);
     browser.until(KINDS, &json!(["link", "link", "link", "tip"]));
     browser.until_text("#path", &["by repair"]);
     browser.picture("healed");
@@ -170,13 +171,10 @@ fn privileged_a_client_is_explained_and_the_view_can_be_shared() {
 
     browser.run("history.back()");
     browser.until("return document.getElementById('explanation').hidden", &json!(true));
-    browser.write("#address", "nobody");
-    browser.click("#search button");
-    browser.until_text("#says", &["nobody"]);
-    browser.write("#address", "127.0.0.1:9");
-    browser.click("#search button");
+    search(&browser, "127.0.0.1:9");
+    browser.click("#explain-sought");
     browser.until_text("#explained", &["127.0.0.1:9"]);
-    browser.click("#close");
+    browser.click("#explanation .close");
     browser.until("return document.getElementById('explanation').hidden", &json!(true));
 }
 
@@ -193,7 +191,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
     eprintln!("{count} clients joined in {:?}", emnetchain_common::base::clock::now() - began);
 
     let browser = look_at(&service);
-    browser.until_text("#summary", &[&format!("{} members", with_commas(count))]);
+    browser.until_text("#summary", &[&format!("{} plain JSON clients", with_commas(count))]);
     assert!(nodes(&browser) < 2000, "{} nodes", nodes(&browser));
     let sought = sockets(count / 2).0;
     // The fastest search counts, so that a busy machine passes. The last result stays on the page.
@@ -244,7 +242,7 @@ fn privileged_a_long_chain_is_shown_in_part_and_searched() {
         waiting.push(Client::say(service.repair(), reconnect(&dead, &neighbour)));
         browser.until_text(".client[data-kind=gap]", &[&neighbour]);
     }
-    browser.click("#close");
+    browser.click("#explanation .close");
     browser.click("[data-go=oldest]");
     browser.until_text("#begin", &["Oldest member"]);
     for _ in 0..2 {
@@ -263,7 +261,7 @@ fn nodes(browser: &Browser) -> u64 {
 
 /// Searches for a socket, and returns the milliseconds until its client is in the viewport.
 fn time_to_find(browser: &Browser, socket: &str) -> f64 {
-    browser.write("#address", socket);
+    browser.write("#sought", socket);
     // Measure inside the page, to exclude the latency of WebDriver.
     browser.run(&format!(
         "const began = performance.now();
@@ -276,6 +274,7 @@ fn time_to_find(browser: &Browser, socket: &str) -> f64 {
              }} else requestAnimationFrame(look);
          }};
          document.getElementById('search').requestSubmit();
+         document.getElementById('explain-sought').click();
          look();"
     ));
     browser.until("return window.took !== null", &json!(true));

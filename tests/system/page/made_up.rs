@@ -37,7 +37,7 @@ fn privileged_hostile_names_are_escaped() {
     }
     browser
         .until_text(".account", &["connected to instance 3 · tail unlinked: its partner was lost"]);
-    let terms = ["token required · no legacy clients · 3 of 9 connected"];
+    let terms = ["token required · no plain JSON clients · 3 of 9 connected"];
     browser.until_text("#list", &terms);
     let injected = "return document.body.querySelectorAll('main :is(img, svg[onload])').length";
     assert_eq!(browser.run(injected), json!(0));
@@ -83,7 +83,8 @@ fn privileged_each_state_of_a_gap_is_described() {
         client(6, gathered, open()),
         client(7, open(), open()),
     ];
-    stage.play("api/v1/chain", 200, chain_of(window));
+    let mut chain = chain_of(window);
+    stage.play("api/v1/chain", 200, chain.clone());
     let browser = Browser::open(&stage.url());
     let words: [&[&str]; 7] = [
         &["both sides are waiting", "partner offered", "connection half-closed"],
@@ -103,6 +104,12 @@ fn privileged_each_state_of_a_gap_is_described() {
         browser.until_text(&format!(".client:nth-child({number}) .join"), words);
     }
     browser.assert_readable_everywhere("gaps");
+
+    // A missing link that the instance does not count is not drawn as a gap.
+    chain["gaps"] = json!([]);
+    stage.play("api/v1/chain", 200, chain);
+    browser.until_text(".client:first-child .join", &["Not linked"]);
+    assert_eq!(browser.run("return document.querySelector('[data-kind=gap]')"), Value::Null);
     assert_eq!(browser.complaints(), Vec::<String>::new());
 }
 
@@ -204,6 +211,13 @@ fn privileged_a_silent_member_an_election_a_learner_and_an_error_are_described()
     browser.until_text("#lag-note", &["see the page of instance 1"]);
     assert!(!browser.text("#members").contains('?'));
     browser.until("return document.getElementById('trouble').hidden", &json!(true));
+
+    // The leader has restarted, and has continued its term.
+    let mut resumed = status("learner", json!(1), Value::Null, &learner);
+    resumed["leader_changes"] = json!([{ "leader": 1, "term": 7, "ago_ms": 7_200_000 }]);
+    resumed["members"][0]["started_ms"] = json!(4000);
+    stage.play("status", 200, resumed);
+    browser.until_text("#leadership.news", &["last changed 2 h ago", "It restarted 4 s ago"]);
     stage.play("status", 503, json!({ "error": "too much to do" }));
     browser.until_text("#stale", &["No response since"]);
 }
@@ -218,8 +232,8 @@ fn status(role: &str, leader: Value, trouble: Value, members: &[Value]) -> Value
     json!({
         "version": "0.2.0", "cluster": "ab", "node": 2, "role": role, "leader": leader, "term": 7,
         "last_log_index": 9, "applied_index": 8, "trouble": trouble, "members": members,
-        "chains": { "count": 1, "clients": 1, "cut_off": 0, "asks": 1, "links": 0,
-                    "broken_links": 0, "repairs_pending": 0 },
+        "chains": { "count": 1, "members": 1, "plain_clients": 0, "clients": 1, "cut_off": 0,
+                    "asks": 1, "links": 0, "broken_links": 0, "repairs_pending": 0 },
         "connections": {},
     })
 }
@@ -273,18 +287,23 @@ fn begin() -> (TempDir, Service, Stage) {
 fn chains(names: &[&str], total: usize) -> Value {
     let chains = names.iter().map(|name| {
         json!({
-            "name": name, "clients": 9, "cut_off": 0, "asks": 1, "links": 7, "broken_links": 1,
+            "name": name, "members": 9, "plain_clients": 0, "clients": 9, "cut_off": 0, "asks": 1,
+            "links": 7, "broken_links": 1,
         })
     });
     let chains: Vec<Value> = chains.collect();
     json!({ "applied": 1, "total": total, "more": names.len() < total, "chains": chains,
+        "broken": total, "pools": [], "more_pools": false,
         "terms": [{ "name": "", "token": true, "legacy": false, "max": 9, "connected": 3 }] })
 }
 
 fn chain_of(window: Vec<Value>) -> Value {
+    let unlinked = window.iter().filter(|client| client["head_side"]["state"] != "linked");
+    let gaps: Vec<&Value> = unlinked.map(|client| &client["serial"]).collect();
     json!({
         "name": "", "applied": 1, "clients": window.len(), "cut_off": 0, "runs_cut_off": [],
-        "asks": 1, "links": 1, "broken_links": 1, "first": 1, "last": window.len(), "gaps": [1],
+        "asks": 1, "links": 1, "broken_links": 1, "first": 1, "last": window.len(), "gaps": gaps,
+        "members": window.len(), "plain_clients": 0,
         "more_gaps": false, "earlier": false, "later": false, "found": null, "window": window,
     })
 }

@@ -10,6 +10,8 @@ mod browser;
 mod crowd;
 mod live;
 mod made_up;
+mod navigation;
+mod search;
 mod stage;
 mod trouble;
 

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 
+use emnetchain_common::base::clock;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -11,7 +12,7 @@ use super::{
     live::look_at,
     require_browser,
 };
-use crate::support::{Member, Service, free_address};
+use crate::support::{Member, Service, eventually, free_address};
 
 #[test]
 #[ignore = "needs chromium, chromedriver"]
@@ -62,6 +63,43 @@ fn privileged_the_page_shows_that_the_cluster_has_no_leader() {
     browser.until_text("#state", &["Serving"]);
     browser.until("return document.getElementById('trouble').hidden", &json!(true));
     assert_eq!(browser.complaints(), Vec::<String>::new());
+}
+
+#[test]
+#[ignore = "needs chromium, chromedriver"]
+fn privileged_a_quick_restart_of_the_leader_leaves_a_trace_on_every_page() {
+    require_browser();
+    let mut cluster = Cluster::start(&[]);
+    let old = cluster.leader();
+    let browser = look_at(cluster.at(old));
+    browser.until_text("#leadership", &["The leader last changed", &format!("instance {old}")]);
+    browser.go("about:blank");
+    let old_term = cluster.status(old)["term"].as_u64();
+
+    let killed_at = clock::now();
+    cluster.kill(old);
+    let survivor = cluster.running()[0];
+    eventually("an election", || {
+        let status = cluster.status(survivor);
+        (status["term"].as_u64() > old_term && !status["leader"].is_null()).then_some(())
+    });
+    cluster.start_these(&[old]);
+    cluster.wait_ready();
+    for id in cluster.ids() {
+        browser.go(&format!("http://{}/", cluster.at(id).address("HTTP")));
+        browser.until_text("#leadership.news", &["The leader last changed", "took over from"]);
+        browser.until_text(&format!("#members [data-key='{old}'] .started.news"), &["ago"]);
+        browser.click("#changes summary");
+        browser.until_text("#changes", &[&format!("took over from instance {old}")]);
+
+        // The restarted instance knows the others' true ages too.
+        let since_kill = (clock::now() - killed_at).as_millis() as u64;
+        for member in cluster.status(id)["members"].as_array().unwrap() {
+            let is_younger = member["started_ms"].as_u64().unwrap() < since_kill;
+            assert_eq!(is_younger, member["node"] == old, "{member} at instance {id}");
+        }
+    }
+    browser.assert_readable_everywhere("restarted");
 }
 
 #[test]

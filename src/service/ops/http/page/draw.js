@@ -49,10 +49,12 @@ export function status(status, troubleSince) {
   state(tone, line);
   sayOrHide(byId("trouble"), trouble && `${trouble} Ongoing since ${troubleSince} or earlier.`);
   say(byId("whose"), `instance ${status.node}`);
-  set(byId("whose"), "title", `cluster ${status.cluster}, version ${status.version}, term ${status.term}`);
+  set(byId("whose"), "title", `cluster ${status.cluster}, version ${status.version}, term ${status.term}, ` +
+    `${words.count(status.applied_index)} log entries applied`);
   document.title = `${tone === "good" ? "" : "⚠ "}EMNetChain ${status.node}`;
   figures(status);
   members(status);
+  leadership(status);
   show(byId("shown"), true);
 }
 
@@ -72,19 +74,16 @@ export function freshness(pulse, since) {
   if (since !== null) state("bad", "This instance is not responding");
 }
 
-/** A crashed node stays registered long after it was cut off, and must not look present meanwhile. */
-const memberCount = (totals) => totals.clients - totals.cut_off;
-
 function figures(status) {
-  const { chains, relay, applied_index: applied } = status;
+  const { chains, relay } = status;
   const isKnown = words.outageWords(status) === null;
   const ofCluster = (number) => (isKnown && Number.isFinite(number) ? words.count(number) : "?");
   const all = [
-    ["rooms", ofCluster(chains.count)], ["members", ofCluster(memberCount(chains))], ["links", ofCluster(chains.links)],
+    ["rooms in use", ofCluster(chains.count)], ["members", ofCluster(chains.members)], ["links", ofCluster(chains.links)],
     ["gaps", ofCluster(chains.broken_links), isKnown && chains.broken_links > 0],
     ["relayed links", ofCluster(relay?.links)],
     ["relay allocations", words.relayWords(relay), words.isRelayNearlyFull(relay)],
-    ["legacy repairs", ofCluster(chains.repairs_pending)], ["log entries applied", words.count(applied)],
+    ["plain JSON clients", ofCluster(chains.plain_clients)], ["plain JSON repairs", ofCluster(chains.repairs_pending)],
   ];
   each(byId("figures"), all, ([name]) => name, "figure", (node, [name, text, isWarning = false]) => {
     say(node.querySelector("dt"), name);
@@ -99,6 +98,7 @@ function members(status) {
     say(row.querySelector("th"), String(member.node));
     say(row.querySelector(".role"), words.roleWords(member, status));
     say(row.querySelector(".at"), member.address || "–");
+    started(row.querySelector(".started"), member.started_ms, status.leader_changes);
     say(row.querySelector(".lag"), member.lag === null ? "?" : words.count(member.lag));
     say(row.querySelector(".heard"), heardWords(member, isThis));
     row.classList.toggle("warn", member.silent_ms !== null && !words.isHeard(member));
@@ -110,32 +110,63 @@ function members(status) {
     `Only the leader knows the lag: see the page of instance ${status.leader}.`);
 }
 
+/** A recent start stands out if the cluster is older, because it is then a restart or a new member. */
+function started(cell, ms, changes = []) {
+  say(cell, ms === undefined ? "?" : `${words.duration(ms)} ago`);
+  cell.classList.toggle("news", words.isRecent(ms) && changes.some((change) => change.ago_ms > ms));
+}
+
+function leadership(status) {
+  const { line, isNews } = words.leadershipWords(status);
+  sayOrHide(byId("leadership"), line);
+  byId("leadership").classList.toggle("news", isNews);
+  const changes = status.leader_changes ?? [];
+  show(byId("changes"), line !== null && changes.length > 1);
+  const keyOf = ([, change]) => `${change.term} ${change.leader}`;
+  each(byId("changes").querySelector("ol"), changes.entries(), keyOf, "line", (row, [at, change]) => {
+    // Set once, because the time that an answer takes would make the seconds flicker.
+    row.dataset.time ??= new Date(Date.now() - change.ago_ms).toLocaleString("en-GB");
+    say(row, `${row.dataset.time}: ${words.changeWords(change, changes[at + 1])} (term ${change.term})`);
+  });
+}
+
 function heardWords(member, isThis) {
   if (isThis) return "this instance";
   return member.silent_ms === null ? "–" : `${words.duration(member.silent_ms)} ago`;
 }
 
-/** The list of chains; `hrefOf` makes the link to one. */
+/** The list of pools and rooms; `hrefOf` makes the link to a changed view. */
 export function list(answer, view, hrefOf) {
   for (const button of document.querySelectorAll("[data-order]")) {
     set(button, "aria-pressed", button.dataset.order === view.order);
   }
   const terms = new Map(answer.terms.map((terms) => [terms.name, terms]));
+  each(byId("pools"), answer.pools, (pool) => pool.name, "pool-row", (row, pool) => {
+    set(row.querySelector("a"), "href", hrefOf({ order: "name", prefix: pool.name }));
+    say(row.querySelector("bdi"), pool.name);
+    say(row.querySelector(".size"), words.counted(pool.members, "member"));
+    const policy = terms.has(pool.name) && words.termsWords(terms.get(pool.name));
+    say(row.querySelector(".terms"), [words.poolWords(pool), policy].filter(Boolean).join(" · "));
+  });
   each(byId("list"), answer.chains, (chain) => chain.name, "chain-row", (row, chain) => {
     const link = row.querySelector("a");
-    set(link, "href", hrefOf(chain.name));
+    set(link, "href", hrefOf({ chain: chain.name, from: null, before: null, address: null }));
+    set(link, "data-room", chain.name);
     if (chain.name === view.chain) set(link, "aria-current", "true");
     else link.removeAttribute("aria-current");
     say(row.querySelector("bdi"), words.chainName(chain.name));
-    say(row.querySelector(".size"), words.counted(memberCount(chain), "member"));
+    say(row.querySelector(".size"), words.occupancyWords(chain));
     sayOrHide(row.querySelector(".terms"), terms.has(chain.name) && words.termsWords(terms.get(chain.name)));
     sayOrHide(row.querySelector(".gaps"), chain.broken_links ? words.counted(chain.broken_links, "gap") : "");
   });
   sayOrHide(byId("list-note"), listNote(answer, view));
 }
 
-function listNote({ chains, more, total }, view) {
-  if (more) return `${words.count(chains.length)} of ${words.count(total)}; find others by name`;
+function listNote({ chains, more, more_pools: hasMorePools, total, broken }, view) {
+  const shown = words.count(chains.length);
+  if (more && view.prefix !== null) return `The first ${shown} rooms; type more of the name`;
+  if (more) return `${shown} of ${words.count(view.order === "broken" ? broken : total)}; find others by name`;
+  if (hasMorePools) return "There are more pools; find them by name";
   if (chains.length > 0) return "";
   if (view.prefix !== null) return "No room name has this prefix.";
   return view.order === "broken" ? "No room has a gap." : "There are no rooms yet.";
@@ -163,10 +194,9 @@ export function noChain(chain, why) {
 export function chain(chain, known) {
   chainTitle(chain.name);
   say(byId("summary"), [
-    words.counted(memberCount(chain), "member"), words.counted(chain.links, "link"),
+    words.occupancyWords(chain), words.counted(chain.links, "link"),
     chain.broken_links === 0 ? "no gaps" : words.counted(chain.broken_links, "gap"),
     ...(chain.cut_off === 0 ? [] : [`${words.count(chain.cut_off)} more cut off`]),
-    ...(chain.seats ? [`${chain.seats_taken} of ${words.counted(chain.seats, "seat")} taken`] : []),
   ].join(" · "));
   sayOrHide(byId("cut-off"), chain.runs_cut_off.map(words.runCutOff).join(" "));
   room(chain.room);
@@ -178,8 +208,9 @@ export function chain(chain, known) {
     clientCard(row, client, isPage, known?.client?.serial === client.serial ? known.part : null);
     standing(row.querySelector(".standing"), client, chain);
     // The nodes and the plain JSON clients each have a tip, and no link is due between the two paths.
-    if (chain.tips?.includes(client.serial)) join(row, client, null, false);
-    else join(row, client, next, chain.later);
+    const isTip = chain.tips?.includes(client.serial) || (next === null && !chain.later);
+    join(row, client, next, isTip ? "tip" : kindOfJoin(client, next, chain));
+    row.classList.toggle("absent", chain.absent?.includes(client.serial) ?? false);
     transport(row.querySelector(".transport"), transports.get(client.serial));
   });
   sayOrHide(byId("begin"), beginWords(chain));
@@ -205,7 +236,7 @@ function standing(node, { serial, account }, { host, users = [], pages = [], abs
   const token = users.find((user) => user.serial === serial);
   const labels = [
     serial === host && "host", token?.moderator && "moderator", absent.includes(serial) && "absent",
-    pages.includes(serial) && "web page", !account && "legacy client", token && "user",
+    pages.includes(serial) && "web page", !account && "plain JSON client", token && "user",
   ].filter(Boolean);
   show(node, labels.length > 0);
   say(node.querySelector("span"), labels.join(" · "));
@@ -235,10 +266,9 @@ function account(card, account) {
 }
 
 /** What is between a client's head and the tail of the next one, or after the last one. */
-function join(row, client, next, isLater) {
+function join(row, client, next, kind) {
   const { head_side: head } = client;
   const tail = next?.tail_side ?? null;
-  const kind = kindOfJoin(head, next, isLater);
   set(row, "data-kind", kind);
   const isSaid = kind === "gap" || (kind === "tip" && head.state !== "open" && !words.isReadyForNewcomer(head));
   say(row.querySelector(".what"), joinWords(kind, head, tail));
@@ -258,15 +288,17 @@ function joinWords(kind, head, tail) {
   switch (kind) {
     case "link": return words.linkWords(head);
     case "gap": return words.gapWords(head, tail);
+    case "idle": return "Not linked: no member on one side is present";
     case "tip": return words.tipWords(head);
     default: return ""; // cut off by the window's edge
   }
 }
 
-function kindOfJoin(head, next, isLater) {
-  if (next !== null) return head.state === "linked" && head.partner === next.tail ? "link" : "gap";
-  if (!isLater) return "tip";
-  return head.state === "linked" ? "cut" : "gap";
+/** A missing link is a gap only if the instance counts it as one. */
+function kindOfJoin({ serial, head_side: head }, next, chain) {
+  if (head.state === "linked" && next === null) return "cut";
+  if (head.state === "linked" && head.partner === next.tail) return "link";
+  return chain.more_gaps || chain.gaps.includes(serial) ? "gap" : "idle";
 }
 
 /** What one side does, with the id that its client chose, set apart from our own words. */
@@ -315,6 +347,7 @@ function map(chain) {
 
 /** What is known of a socket: an answer, or why there is none. */
 export function explanation(address, answer, refusal) {
+  const isNew = byId("explanation").hidden;
   show(byId("explanation"), address !== null);
   if (address === null) return;
   say(byId("explained"), address);
@@ -327,6 +360,7 @@ export function explanation(address, answer, refusal) {
     sayOrHide(row.querySelector(".request"), event.request && `request ${event.request}`);
   });
   say(byId("history"), answer === null ? "" : historyWords(events, answer.history));
+  if (isNew) byId("explanation").scrollIntoView({ block: "nearest" });
 }
 
 function historyWords(events, history) {
@@ -335,10 +369,50 @@ function historyWords(events, history) {
   return events.length === 0 ? `No events for this socket. ${reach}` : reach;
 }
 
+/** The search for `text`: a note, and the results. `hrefOf` makes the link to a changed view. */
+export function search(text, note, results, hrefOf) {
+  show(byId("answer"), text !== null);
+  if (text === null) return;
+  say(byId("answer-title").querySelector("bdi"), text);
+  say(byId("answer-note"), note);
+  const explain = (address) => ({ address, from: null, before: null });
+  show(byId("explain-sought"), /^(\[.+\]|[\d.]+):\d+$/.test(text));
+  set(byId("explain-sought"), "href", hrefOf(explain(text)));
+  each(byId("findings"), results.entries(), ([at]) => at, "finding-row", (row, [, found]) => {
+    finding(row, found);
+    const link = row.querySelector("a");
+    const chain = found.room === "default" ? "" : found.room;
+    sayOrHide(link, chain !== null && `Room ${found.room}`);
+    set(link, "href", hrefOf({ chain, ...explain(found.socket) }));
+    // The page scrolls to a member's own card instead.
+    if (found.kind === "member") link.removeAttribute("data-room");
+    else set(link, "data-room", chain);
+  });
+}
+
+function finding(row, { kind, name, id, says, user, address, origin, message }) {
+  set(row, "data-kind", kind);
+  say(row.querySelector(".kind"), kind);
+  say(row.querySelector(".name"), name || user || address);
+  sayOrHide(row.querySelector(".id"), id);
+  say(row.querySelector(".says"), says);
+  const facts = Object.entries({ user, address, origin, message }).filter(([, value]) => value);
+  each(row.querySelector(".facts"), facts, ([label]) => label, "fact", (fact, [label, value]) => {
+    say(fact.querySelector("dt"), label);
+    say(fact.querySelector("bdi"), value);
+  });
+}
+
+/** Scrolls to the room, unless it already begins in the upper half of the screen. */
+export function revealRoom() {
+  const { top } = byId("chain").getBoundingClientRect();
+  if (top >= 0 && top < innerHeight / 2) return;
+  byId("chain").scrollIntoView({ block: "start" });
+  byId("chain-title").focus({ preventScroll: true });
+}
+
 /** Brings a client of the window, or the gap after it, into sight. */
 export function reveal(serial, part) {
   const row = byId("path").querySelector(`[data-key="${serial}"]`);
-  const isCalm = matchMedia("(prefers-reduced-motion: reduce)").matches;
-  row?.querySelector(part).scrollIntoView({ block: "center", behavior: isCalm ? "auto" : "smooth" });
-  return Boolean(row);
+  row?.querySelector(part).scrollIntoView({ block: "center" });
 }

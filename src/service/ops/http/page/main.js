@@ -1,8 +1,10 @@
 // What is looked at, and when the instance is asked. The view (which chain, which part of it, which
-// socket) lives in the address line behind the #, so that it can be shared, reloaded and gone back
-// from. The instance is asked again and again, one question at a time, while the page is shown.
+// socket, which search) lives in the address line behind the #, so that it can be shared, reloaded
+// and gone back from. The instance is asked again and again, one question at a time, while the page
+// is shown. Only a search is sent just once, because it occupies every instance.
 
 import * as draw from "./draw.js";
+import { clock } from "./words.js";
 
 const { byId } = draw;
 
@@ -24,9 +26,9 @@ const ORDERS = ["size", "broken", "name"];
 /**
  * `chain`: a name; null for the first that is there. `from`: the serial with which the window begins,
  * "oldest" or "newest"; null to go where `address` is. `before`: the serial before which it ends.
- * `address`: the socket that is explained.
+ * `address`: the socket that is explained. `find`: the text that is searched for.
  */
-const AT_REST = { chain: null, from: null, before: null, address: null, order: "size", prefix: null };
+const AT_REST = { chain: null, from: null, before: null, address: null, order: "size", prefix: null, find: null };
 
 function viewOf(fragment) {
   const given = new URLSearchParams(fragment.slice(1));
@@ -39,6 +41,7 @@ function viewOf(fragment) {
     // Only names have a beginning.
     order: prefix !== null ? "name" : ORDERS.includes(order) ? order : "size",
     prefix,
+    find: given.get("find") || null,
   };
 }
 
@@ -47,11 +50,13 @@ function fragmentOf(view) {
   return `#${new URLSearchParams(Object.entries(view).filter(isSaid))}`;
 }
 
-let view = viewOf(location.hash);
+let view = AT_REST;
+
+const hrefOf = (changes) => fragmentOf({ ...view, ...changes });
 
 /** Looks elsewhere: a step that the browser's "back" undoes. */
 function go(changes) {
-  history.pushState(null, "", fragmentOf({ ...view, ...changes }));
+  history.pushState(null, "", hrefOf(changes));
   follow();
 }
 
@@ -61,8 +66,15 @@ function settle(changes) {
   if (location.hash !== fragmentOf(view)) history.replaceState(null, "", fragmentOf(view));
 }
 
+/** Shows the view that the address line names. */
 function follow() {
+  const before = view;
   view = viewOf(location.hash);
+  byId("prefix").value = view.prefix ?? "";
+  if (view.find !== before.find) {
+    byId("sought").value = view.find ?? "";
+    search();
+  }
   lookNow();
 }
 
@@ -102,10 +114,30 @@ function windowOf({ from, before }) {
   return from === null || from === "oldest" ? {} : { from };
 }
 
+// ---- searching
+
+let searches = 0;
+
+async function search() {
+  const [text, number] = [view.find, ++searches];
+  draw.search(text, "Searching…", [], hrefOf);
+  if (text === null) return;
+  let note, results = [];
+  try {
+    const answer = await ask("api/v1/find", { text });
+    results = answer.results;
+    note = [...answer.notes, `Searched at ${clock()}.`].join(" ");
+  } catch (error) {
+    note = error instanceof Refusal ? error.message : "This instance has not answered the search. Try again.";
+  }
+  if (number === searches) draw.search(text, note, results, hrefOf);
+}
+
 // ---- looking
 
 let shown = null; // the window that is drawn, to step on from
 let reveal = null; // what to bring into sight when it is drawn: [serial, part]
+let chosenRoom = null; // the room to bring into sight when it is drawn
 let lastGap = null; // the gap that "next gap" showed last
 let troubleSince = null; // since when the instance says that it does not serve
 
@@ -125,19 +157,39 @@ async function look() {
   const isSought = asked.address !== null && asked.from === null && asked.before === null;
   const found = isSought && known?.client ? known.client : null;
   const name = found?.chain ?? asked.chain ?? list.chains[0]?.name ?? null;
-  const { order, prefix } = asked;
-  draw.list(list, { ...asked, chain: name }, (chain) => fragmentOf({ ...AT_REST, order, prefix, chain }));
+  draw.list(list, { ...asked, chain: name }, hrefOf);
   if (name === null) {
     shown = null;
-    draw.noChain(null, status.chains.count > 0 ? "Select a room from the list."
+    draw.noChain(null, list.total > 0 ? "Select a room from the list."
       : "Members appear here when they join, each linked to the previous member.");
     return;
   }
+  // A crashed member is cut off from the chain, so a window at its place would lack all the others.
+  if (found && isCutOff(found)) {
+    chosenRoom = name;
+    return moveWindow(asked, { chain: name, from: "oldest" });
+  }
   const part = found ? { at: asked.address } : windowOf(asked);
   const [chain, why] = await tryAsk("api/v1/chain", { name, limit: WINDOW_MAX, ...part });
+  const last = chain?.window.at(-1);
+  if (last && isCutOff(last) && Object.keys(part).length > 0) {
+    return moveWindow(asked, { from: asked.from === "newest" ? "oldest" : String(last.serial + 1), before: null });
+  }
   shown = chain;
   if (chain === null) draw.noChain(name, why);
   else drawChain(chain, asked, known, found !== null);
+  if (chosenRoom === name) {
+    chosenRoom = null;
+    draw.revealRoom();
+  }
+}
+
+const isCutOff = (client) => client.standing === "cut off";
+
+/** Asks again for another part of the chain, unless the reader has left the view `asked`. */
+function moveWindow(asked, changes) {
+  if (asked === view) settle(changes);
+  lookNow();
 }
 
 function drawChain(chain, asked, known, isSought) {
@@ -148,15 +200,14 @@ function drawChain(chain, asked, known, isSought) {
   reveal = null;
   if (asked.chain === null || isSought) settle({ chain: chain.name });
   const [first] = chain.window;
-  const isShort = chain.earlier && !chain.later && chain.window.length < WINDOW_MAX / 2;
-  if (isShort && asked.from !== null) settle({ from: "newest", before: null });
+  const isPast = chain.window.length === 0 && chain.first !== null;
+  const isShort = isPast || (chain.earlier && !chain.later && chain.window.length < WINDOW_MAX / 2);
+  if (isShort && asked.from !== null && asked.from !== "newest") moveWindow(view, { from: "newest", before: null });
   // From now on the window stays where it is when a client leaves it.
   else if (first && (isSought || asked.before !== null)) settle({ from: String(first.serial), before: null });
 }
 
 // ---- being fresh
-
-const clock = (at = new Date()) => at.toLocaleTimeString("en-GB");
 
 let answeredAt = null; // when all was answered last
 let dueAt = null; // when it should be answered again at the latest
@@ -164,7 +215,7 @@ let isFailing = false;
 
 function drawFreshness() {
   const isStale = isFailing || (dueAt !== null && Date.now() > dueAt);
-  const at = answeredAt === null ? null : clock(new Date(answeredAt));
+  const at = answeredAt === null ? null : clock(answeredAt);
   const since = at === null ? "No response since this page was opened."
     : `No response since ${at}. Showing the last known state; retrying.`;
   draw.freshness(isStale || at === null ? "" : `live, ${at}`, isStale ? since : null);
@@ -252,8 +303,17 @@ byId("strip").addEventListener("change", () => settle({}));
 
 byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
-  const address = byId("address").value.trim();
-  if (address !== "") go({ address, from: null, before: null });
+  const find = byId("sought").value.trim() || null;
+  if (find === view.find) search();
+  else go({ find });
+});
+
+// A link to a room scrolls to it, also if that room is shown already.
+byId("shown").addEventListener("click", ({ target }) => {
+  const link = target.closest("a[data-room]");
+  if (!link) return;
+  chosenRoom = link.dataset.room;
+  if (link.hash === location.hash) lookNow();
 });
 
 byId("path").addEventListener("click", ({ target }) => {
@@ -263,16 +323,32 @@ byId("path").addEventListener("click", ({ target }) => {
   go({ address: socket.value, from: view.from ?? String(shown.window[0].serial) });
 });
 
-byId("close").addEventListener("click", () => {
+function closeExplanation() {
+  const hasFocus = byId("explanation").contains(document.activeElement);
   go({ address: null });
-  byId("chain-title").focus();
+  if (hasFocus) byId("chain-title").focus({ preventScroll: true });
+}
+
+function closeSearch() {
+  const hasFocus = byId("answer").contains(document.activeElement);
+  go({ find: null });
+  if (hasFocus) byId("sought").focus();
+}
+
+byId("explanation").querySelector(".close").addEventListener("click", closeExplanation);
+byId("answer").querySelector(".close").addEventListener("click", closeSearch);
+
+addEventListener("keydown", ({ key, target, isComposing }) => {
+  // In the rooms' filter, the browser clears the field.
+  if (key !== "Escape" || isComposing || (target === byId("prefix") && target.value !== "")) return;
+  if (view.address !== null) closeExplanation();
+  else if (view.find !== null) closeSearch();
 });
 
+byId("to-sign-in").addEventListener("click", ({ target }) => { target.hash = location.hash; });
+
 for (const button of document.querySelectorAll("[data-order]")) {
-  button.addEventListener("click", () => {
-    byId("prefix").value = "";
-    go({ order: button.dataset.order, prefix: null });
-  });
+  button.addEventListener("click", () => go({ order: button.dataset.order, prefix: null }));
 }
 
 byId("prefix").addEventListener("input", ({ target }) => {
@@ -280,10 +356,8 @@ byId("prefix").addEventListener("input", ({ target }) => {
   lookNow();
 });
 
-byId("prefix").value = view.prefix ?? "";
-byId("address").value = view.address ?? "";
-
 addEventListener("hashchange", follow);
 document.addEventListener("visibilitychange", () => { if (!document.hidden) lookNow(); });
 setInterval(drawFreshness, 1000);
+follow();
 watch();

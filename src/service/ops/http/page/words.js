@@ -20,12 +20,28 @@ export const count = (number) => number.toLocaleString("en");
 /** "1 client", "2 clients". */
 export const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
 
-/** Control characters, and those of the bidirectional algorithm, as src/plain.rs has them. */
-const CONTROLS = /[\u0000-\u001f\u007f-\u009f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/g;
+/** The time of day in the reader's time zone. */
+export const clock = (at = Date.now()) => new Date(at).toLocaleTimeString("en-GB");
+
+/**
+ * Control characters, line separators, and the bidirectional embeddings, overrides and isolates,
+ * which could reverse the text that follows. The direction marks stay: they are part of ordinary
+ * right-to-left names, and have no more effect than a letter.
+ */
+const CONTROLS = /[\u0000-\u001f\u007f-\u009f\u2028-\u202e\u2066-\u2069]/g;
 
 export const plain = (text) => text.replace(CONTROLS, "\ufffd");
 
 export const chainName = (name) => (name === "" ? "default" : name);
+
+/** Who is in a room: "3 members", "1 of 2 seats taken", "2 plain JSON clients". */
+export function occupancyWords({ members, plain_clients: plainClients, seats }) {
+  const ofMembers = seats ? `${count(members)} of ${counted(seats, "seat")} taken` : counted(members, "member");
+  if (plainClients === 0) return ofMembers;
+  return (members > 0 ? `${ofMembers} · ` : "") + counted(plainClients, "plain JSON client");
+}
+
+export const poolWords = ({ rooms, seats }) => `pool · ${counted(rooms, "room")} of ${counted(seats, "seat")}`;
 
 /** The id by which the client libraries, the command line and the room API know a member. */
 export const memberId = (serial) => `n${serial}`;
@@ -65,13 +81,13 @@ export const termsWords = ({ token, legacy, max, connected, require_encryption: 
   token ? "token required" : "",
   isEncrypted ? "encryption required" : "",
   strict ? "strict" : "",
-  legacy ? "" : "no legacy clients",
+  legacy ? "" : "no plain JSON clients",
   max === null ? "" : `${count(connected)} of ${count(max)} connected`,
 ].filter(Boolean).join(" · ");
 
 /** A run that is cut off from the path. */
 export const runCutOff = (run) =>
-  `${counted(run.clients, "member")} starting at ${memberId(run.first)} ` +
+  `${counted(run.clients, "client")} starting at ${memberId(run.first)} ` +
   `cut off for ${duration(run.since_ms)}: ${run.why}.`;
 
 /** What one side of a gap, or of an end of the chain, is doing. */
@@ -147,6 +163,33 @@ export function roleWords(member, status) {
   if (member.node === status.leader) return isHeard(member) ? "leader" : "leader, unreachable";
   if (!member.voter) return "learner (non-voting)";
   return member.node === status.node ? status.role : status.leader === null ? "voter" : "follower";
+}
+
+/** A start or a change of leader is highlighted for this long. */
+const RECENT_MS = 600_000;
+
+export const isRecent = (ms) => ms < RECENT_MS;
+
+/** One entry of `leader_changes`; `previous` is the entry before it, if that is still known. */
+export function changeWords({ leader }, previous) {
+  if (previous === undefined) return `instance ${leader} was elected`;
+  if (previous.leader === leader) return `instance ${leader} was elected again`;
+  return `instance ${leader} took over from instance ${previous.leader}`;
+}
+
+/**
+ * The last change of leader, and whether it deserves attention. A leader that restarts quickly may
+ * continue its term, so its start is the only trace.
+ */
+export function leadershipWords({ leader_changes: [last, previous] = [], members, leader }) {
+  if (members.length === 1) return { line: null, isNews: false };
+  if (last === undefined) return { line: "The leader has not changed since the instances started.", isNews: false };
+  const line = `The leader last changed ${duration(last.ago_ms)} ago: ${changeWords(last, previous)}.`;
+  const started = members.find((member) => member.node === last.leader)?.started_ms;
+  if (leader === last.leader && started < last.ago_ms) {
+    return { line: `${line} It restarted ${duration(started)} ago.`, isNews: isRecent(started) };
+  }
+  return { line, isNews: previous !== undefined && isRecent(last.ago_ms) };
 }
 
 /** Silence up to this long is what happens between two heartbeats. */
