@@ -1,4 +1,4 @@
-//! Builds a long chain quickly, with concurrent plain JSON clients.
+//! Clients for the page to show: a long chain of plain JSON clients, and players that stay.
 
 use std::{
     sync::{
@@ -6,12 +6,30 @@ use std::{
         mpsc,
     },
     thread,
+    time::Duration,
 };
 
-use crate::support::{Client, PATIENCE, Service};
+use serde_json::json;
+
+use crate::support::{Client, PATIENCE, Service, backend::Player};
 
 /// The number of clients that join concurrently.
 const AT_ONCE: usize = 48;
+
+/// Has the players send pings until the result is dropped, because a browser on a busy machine can
+/// outlast their sessions.
+pub(crate) fn keep_alive(mut players: Vec<Player>) -> mpsc::Sender<()> {
+    let (guard, dropped) = mpsc::channel();
+    thread::spawn(move || {
+        while dropped.recv_timeout(Duration::from_secs(10)) == Err(mpsc::RecvTimeoutError::Timeout)
+        {
+            for player in &mut players {
+                player.exchange(&json!({"msg": "PING"}), "PONG").unwrap();
+            }
+        }
+    });
+    guard
+}
 
 /// Returns the head and tail addresses of a numbered client. Each client has its own IP address.
 pub(crate) fn sockets(number: usize) -> (String, String) {

@@ -3,7 +3,7 @@
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{browser::Browser, live::look_at, require_browser};
+use super::{browser::Browser, crowd::keep_alive, live::look_at, require_browser};
 use crate::support::{
     Service,
     backend::{Player, keys_file},
@@ -22,7 +22,7 @@ fn privileged_the_list_has_members_seats_and_pools_and_a_tapped_room_comes_into_
         Player::join(service.chain(), number, claims).unwrap()
     };
     let rooms = ["blue", "blue", "blue", "table~4", "duel~2~", "duel~2~", "duel~2~"];
-    let _players: Vec<Player> = (1..).zip(rooms).map(join).collect();
+    let _players = keep_alive((1..).zip(rooms).map(join).collect());
     let browser = look_at(&service);
     browser.until_text("[data-key=members] dd", &["7"]);
     browser.until_text("#list [data-key=blue]", &["3 members"]);

@@ -5,6 +5,7 @@ use tempfile::TempDir;
 
 use super::{
     browser::{Browser, ESCAPE, TAB},
+    crowd::keep_alive,
     live::look_at,
     require_browser,
 };
@@ -46,8 +47,10 @@ fn privileged_members_departures_and_refusals_are_found_in_sight() {
         let claims = json!({"chain": room, "sub": format!("user-{number}"), "name": name});
         Player::join(service.chain(), number, claims)
     };
-    let _others: Vec<_> = (11..30).map(|it| join(it, "blue", "other").unwrap()).collect();
+    let _others = keep_alive((11..30).map(|it| join(it, "blue", "other").unwrap()).collect());
     let ada = join(1, "blue", "Ada").unwrap();
+    let id = ada.id.clone();
+    let _ada = keep_alive(vec![ada]);
     let _bob = join(2, "blue", "bob").unwrap();
     let ban = json!({"chain": "blue", "user": "user-2", "reason": MARKUP, "seconds": 600});
     call(&service, "/ban", &ban);
@@ -56,9 +59,9 @@ fn privileged_members_departures_and_refusals_are_found_in_sight() {
     let browser = look_at(&service);
     for width in [390, 1280] {
         browser.resize(width, 700);
-        for text in ["ada", "user-1", &ada.id, "127.0.0.1"] {
+        for text in ["ada", "user-1", &id, "127.0.0.1"] {
             search(&browser, text);
-            browser.until_text("#findings", &["member", "Ada", &ada.id, "user-1", "Room blue"]);
+            browser.until_text("#findings", &["member", "Ada", &id, "user-1", "Room blue"]);
         }
         search(&browser, "bob");
         browser.until_text("#findings [data-kind=left]", &["bob", "Room blue", MARKUP]);
@@ -106,7 +109,7 @@ fn privileged_the_search_comes_first_and_names_stay_readable_text() {
         let claims = json!({"chain": "blue", "sub": format!("user-{number}"), "name": name});
         Player::join(service.chain(), number, claims).unwrap()
     };
-    let _players: Vec<Player> = (1..).zip(names).map(join).collect();
+    let _players = keep_alive((1..).zip(names).map(join).collect());
     let browser = look_at(&service);
     browser.until_text("#summary", &["4 members"]);
     browser.press(TAB);

@@ -125,7 +125,8 @@ function leadership(status) {
   const keyOf = ([, change]) => `${change.term} ${change.leader}`;
   each(byId("changes").querySelector("ol"), changes.entries(), keyOf, "line", (row, [at, change]) => {
     // Set once, because the time that an answer takes would make the seconds flicker.
-    row.dataset.time ??= new Date(Date.now() - change.ago_ms).toLocaleString("en-GB");
+    row.dataset.time ??= new Date(Date.now() - change.ago_ms)
+      .toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
     say(row, `${row.dataset.time}: ${words.changeWords(change, changes[at + 1])} (term ${change.term})`);
   });
 }
