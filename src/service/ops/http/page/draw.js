@@ -112,7 +112,7 @@ function members(status) {
 
 /** A recent start stands out if the cluster is older, because it is then a restart or a new member. */
 function started(cell, ms, changes = []) {
-  say(cell, ms === undefined ? "?" : `${words.duration(ms)} ago`);
+  say(cell, ms === undefined ? "–" : `${words.duration(ms)} ago`);
   cell.classList.toggle("news", words.isRecent(ms) && changes.some((change) => change.ago_ms > ms));
 }
 
