@@ -467,9 +467,10 @@ mod tests {
             let hello = Hello {
                 lane, from: name(cluster, from), to: InstanceId(to), facts: facts(store),
             };
-            prop_assert_eq!(read(&hello.encode(&HandshakeTrailer::default())), Ok((VERSION, hello)));
+            let bytes = hello.encode(&HandshakeTrailer::default());
+            prop_assert_eq!(read(&bytes), Ok((VERSION, hello)));
             // A later version may append fields, which this version ignores.
-            let mut longer = hello.encode(&HandshakeTrailer::default());
+            let mut longer = bytes;
             let later = &later[..later.len().min(100)];
             longer.extend(later);
             let length = (longer.len() - HEAD_BYTES) as u16;
