@@ -26,7 +26,7 @@ pub use self::{
     find::{FindReport, Finding},
     join_policy::{JoinPolicy, JoinPolicyReport, JoinPolicyRequest, OneChain, RemovalRequest},
     room::BanReport,
-    status::{Chains, Digest, Member, Status},
+    status::{Chains, Digest, LeaderChange, Member, Status},
     transport::{
         ChainReport, KeyReport, RoomReport, SocketReport, TransportReport, UserReport, seats_of,
     },
