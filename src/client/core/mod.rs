@@ -420,7 +420,9 @@ impl Core {
             | LinkEvent::Unreachable { id: Member(_), .. }
             | LinkEvent::Closed { id: Member(_), .. }
             | LinkEvent::Abandoned { id: Member(_) } => {}
-            LinkEvent::RelaySilent => self.service.check_session(),
+            LinkEvent::Silent { path, was_dormant } => {
+                self.service.handle_link_silent(path, was_dormant)
+            }
             LinkEvent::Closed { id: Neighbour(part), end } => {
                 self.service.handle_link_closed(part);
                 self.messaging.handle_link_lost(part, end.last_ack);

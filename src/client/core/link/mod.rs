@@ -41,7 +41,7 @@ use crate::{
         log::{debug, info, info_span},
         network::IpNetwork,
     },
-    client::event::{LinkInfo, Loss, Neighbour, PeerInfo},
+    client::event::{LinkInfo, LinkPath, Loss, Neighbour, PeerInfo},
     wire::v2::Secret,
 };
 
@@ -73,8 +73,11 @@ pub(super) enum LinkEvent {
         peer: Arc<PeerInfo>,
         cause: String,
     },
-    /// A relayed link has fallen silent, which may be the relay's fault.
-    RelaySilent,
+    /// It has fallen silent, which may be the fault of its relay or of this node's own network.
+    Silent {
+        path: LinkPath,
+        was_dormant: bool,
+    },
     Closed {
         id: LinkId,
         end: LinkClosure,
@@ -104,7 +107,7 @@ pub(super) struct Links {
     turns: usize,
     /// The key of the neighbour on each side that was given up without a word from it.
     unheard: Sides<Option<Secret>>,
-    /// Whether the service has granted this node a grace, so that its links may be dormant.
+    /// Whether the service has granted this node a grace.
     has_grace: bool,
     /// The most data that any link has had in this turn, to which the neighbour links react at its
     /// end. A message on any link may come to depend on the chain, and a failure that is found only
@@ -205,7 +208,7 @@ impl Links {
         self.table.ice(id).into_iter().for_each(|link| link.suspect(self.now));
     }
 
-    /// Sets whether the links that are opened from now on may be dormant.
+    /// Sets whether this node has a grace, for the links that are opened from now on.
     pub(super) fn set_grace(&mut self, has_grace: bool) {
         self.has_grace = has_grace;
     }
@@ -215,13 +218,13 @@ impl Links {
         self.chain_load = DataLoad::Busy;
     }
 
-    /// Returns whether the node has a grace, and no neighbour link that is awake.
+    /// Returns whether the node has no neighbour link that is awake.
     pub(super) fn is_dormant(&self) -> bool {
         let mut links = Part::BOTH.into_iter().filter_map(|part| self.table.get(part.into()));
-        self.has_grace && links.all(|it| it.link.is_dormant())
+        links.all(|it| it.link.is_dormant())
     }
 
-    /// Takes the answer to [`LinkEvent::RelaySilent`].
+    /// Takes the answer to [`LinkEvent::Silent`] of a relayed link.
     pub(super) fn handle_instance_alive(&mut self) {
         self.table.ice_links().for_each(|(_, link)| link.blame_peer());
     }

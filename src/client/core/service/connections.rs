@@ -81,7 +81,8 @@ impl ServiceClient {
     pub(crate) fn handle_disconnected(&mut self, connection: ConnectionId, why: Option<String>) {
         debug!(connection = connection.0, why, "disconnected");
         let now = self.now;
-        let jitter = self.jitter();
+        // No crowd reconnects with a node whose NAT has reset its session, and it has little time.
+        let jitter = if self.has_direct_silence() { 0.0 } else { self.jitter() };
         if self.connector.connection() != Some(connection) {
             return;
         }

@@ -217,6 +217,8 @@ pub(super) struct ServiceClient {
     failover: Failover,
     /// Until then, a node without a link presumes that its own network is down.
     isolated_until: Option<Instant>,
+    /// When a direct link last fell silent.
+    direct_silence_at: Option<Instant>,
     session: ClientSession,
     identity: SessionIdentity,
     members: MemberTracker,
@@ -247,6 +249,7 @@ impl ServiceClient {
             connections: 0,
             failover: Failover::default(),
             isolated_until: None,
+            direct_silence_at: None,
             session: ClientSession::new(settings.credentials, settings.seq, now),
             identity: SessionIdentity::new(keys, has_direct_links, settings.grace, now),
             members: MemberTracker::new(

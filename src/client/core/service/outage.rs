@@ -16,7 +16,20 @@ const ISOLATED_FOR: Duration = Duration::from_secs(30);
 /// retransmissions off to a second or more, so a new connection recovers sooner than the old one.
 pub(super) const ISOLATED_PONG_TIMEOUT: Duration = Duration::from_millis(1500);
 
+/// A session that ends this soon after a direct link has fallen silent has probably met the same
+/// fault.
+const SAME_FAULT_WITHIN: Duration = Duration::from_secs(2);
+
 impl ServiceClient {
+    pub(super) fn note_direct_silence(&mut self) {
+        self.direct_silence_at = Some(self.now);
+    }
+
+    /// Returns whether a direct link has just fallen silent, which no failure of an instance causes.
+    pub(super) fn has_direct_silence(&self) -> bool {
+        self.direct_silence_at.is_some_and(|at| self.now < at + SAME_FAULT_WITHIN)
+    }
+
     /// Notes that a link has ended, or that a dial has met only silence.
     pub(super) fn suspect_own_network(&mut self) {
         self.isolated_until = Some(self.now + ISOLATED_FOR);

@@ -75,8 +75,10 @@ pub(super) struct ClientSession {
     pub(super) was_established: bool,
     /// The interval that the service has set.
     ping_interval: Duration,
-    /// Whether all neighbour links are dormant.
+    /// Whether the node has a grace, and all its neighbour links are dormant.
     is_dormant: bool,
+    /// When the waking of a dormant link caused a PING, unless the instance has answered since.
+    woken_at: Option<Instant>,
     ping_at: Instant,
     /// The deadline for any message after a PING.
     pong_by: Option<Instant>,
@@ -116,6 +118,7 @@ impl ClientSession {
             was_established: false,
             ping_interval: PING_INTERVAL_MIN,
             is_dormant: false,
+            woken_at: None,
             ping_at: now,
             pong_by: None,
             move_at: None,
@@ -133,6 +136,7 @@ impl ClientSession {
     /// Cancels the timers of the previous connection.
     pub(super) fn restart(&mut self) {
         self.phase = SessionPhase::Idle;
+        self.woken_at = None;
         self.pong_by = None;
         self.move_at = None;
         self.doubted_until = None;
@@ -147,6 +151,14 @@ impl ClientSession {
         if self.is_established() {
             self.ping_at = now;
             self.doubted_until.get_or_insert(now + self.round_trip.timeout(RELAY_PONG_TIMEOUT));
+        }
+    }
+
+    /// Sends PING now, because a link suggests that this node may be offline.
+    pub(super) fn ping_for_link(&mut self, was_dormant: bool, now: Instant) {
+        self.ping_at = now;
+        if was_dormant {
+            self.woken_at.get_or_insert(now);
         }
     }
 
@@ -188,6 +200,7 @@ impl ServiceClient {
         if matches!(message, ServerMessage::Hello { .. } | ServerMessage::Pong { .. }) {
             let requested_at = self.session.round_trip.waiting_since();
             self.session.round_trip.handle_reply(self.now);
+            self.session.woken_at.take_if(|_| self.session.round_trip.is_answered());
             if let Some(requested_at) = requested_at
                 && self.session.is_established()
                 && let ServerMessage::Pong { time: Some(time) } = message
@@ -214,12 +227,13 @@ impl ServiceClient {
         None
     }
 
-    /// Notes whether the node's links are dormant. Such a node saves data, so it pings no more
-    /// often than the service demands, even if it watches the members. A link may wake because the
-    /// node is offline, so a ping is then sent at once.
+    /// Notes whether the node's links are dormant. A node with a grace then saves data: it pings no
+    /// more often than the service demands, even if it watches the members. A link may wake because
+    /// the node is offline, so a ping is then sent at once.
     pub(crate) fn set_dormant(&mut self, is_dormant: bool) {
+        let is_dormant = is_dormant && self.has_grace();
         if std::mem::replace(&mut self.session.is_dormant, is_dormant) && !is_dormant {
-            self.session.ping_at = self.now;
+            self.session.ping_for_link(true, self.now);
         }
     }
 
@@ -473,10 +487,10 @@ impl ServiceClient {
     }
 
     /// Returns until when an isolated node waits for PONG. A dormant link takes long to time out,
-    /// so a node with a grace counts from the ping that it sent when the link woke.
+    /// so the node counts from the ping that it sent when the link woke.
     fn isolated_pong_deadline(&self) -> Instant {
         let round_trip = &self.session.round_trip;
-        let since = round_trip.waiting_since().filter(|_| self.has_grace()).unwrap_or(self.now);
+        let since = self.session.woken_at.unwrap_or(self.now);
         let earliest = self.now + round_trip.timeout(ISOLATED_PONG_TIMEOUT / 6);
         earliest.max(since + round_trip.timeout(ISOLATED_PONG_TIMEOUT))
     }

@@ -102,6 +102,16 @@ impl ServiceClient {
         }
     }
 
+    /// Checks on the session, because a link has fallen silent. If this node's address has changed,
+    /// the session has failed too, and the neighbour is about to report this node.
+    pub(crate) fn handle_link_silent(&mut self, path: LinkPath, was_dormant: bool) {
+        self.session.ping_for_link(was_dormant, self.now);
+        match path {
+            LinkPath::Relayed => self.check_session(),
+            LinkPath::Direct => self.note_direct_silence(),
+        }
+    }
+
     /// Checks on the instance now: a link that it may be relaying has fallen silent, or the system
     /// was suspended, and the instance's TCP may have backed off for as long.
     pub(crate) fn check_session(&mut self) {

@@ -1,4 +1,4 @@
-//! Decides when a link between two nodes with a grace is dormant.
+//! Decides when a link is dormant. The two ends need not agree.
 //!
 //! Connectivity checks are most of an idle node's traffic: about 230 bytes with the response, from
 //! each end. A dormant link sends none. Its only traffic is a *heartbeat*, a QUIC ping and its
@@ -18,9 +18,13 @@ use crate::{
 /// How long a link stays awake after it was roused. A round of direct checks fits into this time.
 const AWAKE_FOR: Duration = Duration::from_secs(4);
 
-/// The silence before a heartbeat to a neighbour. A node learns from its links that it was offline
-/// and has lost its place, so a longer time would delay the messages that wait for its return.
-const NEIGHBOUR_HEARTBEAT: Duration = Duration::from_secs(3);
+/// The silence before a heartbeat to a neighbour. A node learns from its links that its network has
+/// changed. It must be back at the service within 4 s, or its membership may end.
+const NEIGHBOUR_HEARTBEAT: Duration = Duration::from_millis(1500);
+
+/// The same for a node with a grace, which keeps its membership. A longer time would delay the
+/// messages that wait for its return.
+const GRACE_HEARTBEAT: Duration = Duration::from_secs(3);
 
 /// The same for another member. It only keeps NAT mappings, some of which expire after 30 s.
 const MEMBER_HEARTBEAT: Duration = Duration::from_secs(20);
@@ -67,8 +71,9 @@ pub(super) struct Dormancy {
 }
 
 impl Dormancy {
-    pub(super) fn new(spec: LinkSpec, now: Instant) -> Self {
+    pub(super) fn new(spec: LinkSpec, has_grace: bool, now: Instant) -> Self {
         let (heartbeat, rare_watch) = match spec.member().is_none() {
+            true if has_grace => (GRACE_HEARTBEAT, NEIGHBOUR_WATCH),
             true => (NEIGHBOUR_HEARTBEAT, NEIGHBOUR_WATCH),
             false => (MEMBER_HEARTBEAT, Duration::ZERO),
         };

@@ -68,6 +68,8 @@ pub(super) struct Liveness {
     awaits_heartbeat: bool,
     /// Whether the link has left dormancy, or has begun to watch, since the last sign of life.
     is_roused: bool,
+    /// Whether the peer keeps its membership if it is reported before it can notice the failure.
+    pub(super) peer_has_grace: bool,
     /// The first sign of life from this time on ends the watch.
     watch_until: Instant,
     /// The intervals that were spent waiting for a watching link's heartbeat. They count towards
@@ -92,6 +94,7 @@ impl Liveness {
             is_dormant: false,
             awaits_heartbeat: false,
             is_roused: false,
+            peer_has_grace: false,
             watch_until: now,
             waited: 0,
             is_peer_blamed: false,
@@ -140,10 +143,17 @@ impl Liveness {
 
     /// The far side of a gap may begin to check only when this side has reported the failure. So
     /// each side gets half of the usual 2 s: no quiet time, and four intervals.
+    ///
+    /// A peer without a grace gets the whole 2 s from its last sign of life. If its network has
+    /// changed, it needs that time to notice, and to be back before the report ends its membership.
     fn shorten_timeout(&mut self, now: Instant) {
         self.is_roused = true;
         self.awaits_heartbeat = false;
-        self.due_at = now.max(self.alive_at + INTERVAL);
+        self.due_at = match (self.peer_has_grace, now < self.suspect_until) {
+            (true, _) => now.max(self.alive_at + INTERVAL),
+            (false, true) => now + INTERVAL,
+            (false, false) => (now + INTERVAL).max(self.alive_at + QUIET_TIME + INTERVAL),
+        };
     }
 
     /// Watches the peer until the first sign of life after `until`.

@@ -56,7 +56,7 @@ use crate::{
     },
     client::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
-        event::{LinkInfo, LinkPath, Loss, PeerInfo},
+        event::{LinkInfo, Loss, PeerInfo},
     },
     wire::{description::LinkDescription, relay::RelayOffer},
 };
@@ -101,8 +101,7 @@ impl Links {
         let Some(local) = local_network(network, spec.socket, &self.excluded) else {
             return self.abandon(spec.id);
         };
-        let mut link = IceLink::new(spec, peer, local, credentials, self.now);
-        link.paths.has_grace = self.has_grace;
+        let mut link = IceLink::new(spec, peer, local, credentials, self.has_grace, self.now);
         if spec.member().is_none() {
             link.liveness.expect_descriptions(
                 self.unheard[spec.socket].take().is_some_and(|key| key == link.peer.key),
@@ -146,6 +145,7 @@ impl Links {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
+            link.liveness.peer_has_grace = remote.grace;
             link.readings.receive(remote.uptime, self.now);
             link.rouse(self.now);
             link.paths.handle_description(remote, vicinity, (self.rng)(), self.now);
@@ -255,8 +255,13 @@ impl Links {
         let mut load = if link.has_dormant_input() { link.poll_data(now) } else { DataLoad::None };
         let silence = link.poll_silence(self.uptime, now);
         let is_neighbour = matches!(id, LinkId::Neighbour(_));
-        if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
-            self.events.push_back(LinkEvent::RelaySilent);
+        if let Some(path) = link.path.filter(|_| is_neighbour && silence == LinkSilence::Begun) {
+            let was_dormant = link.is_dormant();
+            self.events.push_back(LinkEvent::Silent { path, was_dormant });
+            // If this node is offline, its other link must find out as soon.
+            if was_dormant {
+                load = load.max(DataLoad::Light);
+            }
         }
         let earlier_actions = self.actions.len();
         link.transmit(now, &mut self.actions);

@@ -67,7 +67,7 @@ pub(super) struct Paths {
     /// The relayed addresses in the last description.
     described: Vec<RelayedCandidate>,
     /// Whether this end has a grace.
-    pub(super) has_grace: bool,
+    has_grace: bool,
     pub(super) pace: CheckPace,
     /// When the pace last became idle, and when active again.
     idled_at: Option<Instant>,
@@ -75,7 +75,13 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(spec: LinkSpec, scope: AddressScope, local: IceCreds, now: Instant) -> Self {
+    pub(super) fn new(
+        spec: LinkSpec,
+        scope: AddressScope,
+        local: IceCreds,
+        has_grace: bool,
+        now: Instant,
+    ) -> Self {
         Self {
             relays: Relays::new(spec, &scope, now),
             socket: spec.socket,
@@ -93,7 +99,7 @@ impl Paths {
             direct_since: None,
             has_news: true,
             described: Vec::new(),
-            has_grace: false,
+            has_grace,
             pace: CheckPace::Active,
             idled_at: None,
             woken_at: None,
@@ -113,9 +119,14 @@ impl Paths {
         }
     }
 
-    /// Returns whether both ends have a grace.
-    pub(super) fn allows_dormancy(&self) -> bool {
+    /// Returns whether both ends have a grace, as devices on a metered line do.
+    pub(super) fn saves_data(&self) -> bool {
         self.has_grace && self.remote.as_ref().is_some_and(|remote| remote.grace)
+    }
+
+    /// A round of direct checks costs kilobytes, so a link that saves data waits until it is used.
+    fn defers_rounds(&self) -> bool {
+        self.pace == CheckPace::Dormant && self.saves_data()
     }
 
     /// A link stays dormant only while heartbeats are answered on its selected path, so they stand
@@ -237,8 +248,7 @@ impl Paths {
         let times = self.round_trips();
         let is_relayed = matches!(self.selected, Some(SelectedPath::Relayed(_)));
         self.renew_dormant_consent(now);
-        // A round costs kilobytes, so it waits until the link is used again.
-        if self.pace != CheckPace::Dormant
+        if !self.defers_rounds()
             && self.retries.poll(is_relayed, times.to_peer(8, BACKOFF.first), now)
         {
             self.restart_direct();
@@ -337,7 +347,7 @@ impl Paths {
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        let retry = self.retries.poll_timeout().filter(|_| self.pace != CheckPace::Dormant);
+        let retry = self.retries.poll_timeout().filter(|_| !self.defers_rounds());
         let direct = self.direct.deadlines().into_iter().chain([retry]);
         #[cfg(feature = "webrtc")]
         let direct = direct.chain(self.native_pipes.deadlines());

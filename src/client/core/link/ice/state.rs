@@ -91,12 +91,13 @@ impl IceLink {
         peer: Arc<PeerInfo>,
         local: LocalNetwork,
         credentials: IceCreds,
+        has_grace: bool,
         now: Instant,
     ) -> Self {
         let scope = AddressScope::new(local, peer.socket);
         Self {
             peer,
-            paths: Paths::new(spec, scope, credentials, now),
+            paths: Paths::new(spec, scope, credentials, has_grace, now),
             transport: None,
             liveness: Liveness::new(now),
             path: None,
@@ -107,7 +108,7 @@ impl IceLink {
             resend_at: None,
             resends: 0,
             active_until: spec.member().map(|_| now),
-            dormancy: Dormancy::new(spec, now),
+            dormancy: Dormancy::new(spec, has_grace, now),
             peer_path: None,
             has_input: false,
             heard_at: None,
@@ -140,8 +141,8 @@ impl IceLink {
     }
 
     /// Returns whether both ends have a grace.
-    pub(crate) fn allows_dormancy(&self) -> bool {
-        self.paths.allows_dormancy()
+    pub(crate) fn saves_data(&self) -> bool {
+        self.paths.saves_data()
     }
 
     /// Returns whether the link is dormant, and has a check or a heartbeat to send now.
@@ -150,11 +151,11 @@ impl IceLink {
             && (self.due_pace(now) != CheckPace::Dormant || self.liveness.poll_timeout() <= now)
     }
 
-    /// Returns the data that a link of a node with a grace has carried since the last call, and
-    /// watches the peer if there was any.
+    /// Returns the data that the link has carried since the last call, and watches the peer if
+    /// there was any.
     pub(super) fn poll_data(&mut self, now: Instant) -> DataLoad {
-        let transport = self.transport.as_mut().filter(|_| self.paths.has_grace);
-        let Some(frames) = transport.map(QuicTransport::data_frames) else { return DataLoad::None };
+        let Some(transport) = &mut self.transport else { return DataLoad::None };
+        let frames = transport.data_frames();
         let load = self.dormancy.count_data(frames, self.path == Some(LinkPath::Relayed), now);
         if load != DataLoad::None {
             self.liveness.watch(self.dormancy.note_message(now), now);
@@ -198,8 +199,7 @@ impl IceLink {
 
     /// Heartbeats keep a path open through both NATs only if both ends send on that path.
     fn may_be_dormant(&self, now: Instant) -> bool {
-        self.paths.allows_dormancy()
-            && self.dormancy.is_due(now)
+        self.dormancy.is_due(now)
             && self.paths.selected == self.peer_path
             && (self.is_dormant() || self.paths.is_working(now))
     }
@@ -222,7 +222,7 @@ impl IceLink {
 
     /// Returns when the link was last seen in use. Heartbeats do not count.
     pub(crate) fn used_at(&self) -> Option<Instant> {
-        if self.paths.allows_dormancy() { self.dormancy.data_at } else { self.heard_at }
+        self.dormancy.data_at
     }
 
     /// Lets a member link ask for a relay. Does nothing before the peer's first description.

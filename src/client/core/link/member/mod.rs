@@ -48,8 +48,8 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A link that is no shortcut is closed after this time without a message.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The same between two nodes with a grace. Their link is dormant meanwhile, and its heartbeats
-/// cost less in this time than opening it again would.
+/// The same between two nodes with a grace, which save data. The link's heartbeats cost less in
+/// this time than opening it again would.
 const DORMANT_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 
 /// A link that has carried a message within this time does not make room for another.
@@ -222,7 +222,7 @@ impl Links {
     pub(super) fn drive_members(&mut self, network: &NetworkView<'_>) {
         let now = self.now;
         let idle = self.table.members().filter(|(_, state, link)| {
-            let timeout = if link.allows_dormancy() { DORMANT_TIMEOUT } else { IDLE_TIMEOUT };
+            let timeout = if link.saves_data() { DORMANT_TIMEOUT } else { IDLE_TIMEOUT };
             !state.shortcut.is_agreed() && now >= state.used_at(link) + timeout
         });
         for member in Vec::from_iter(idle.map(|(member, ..)| member)) {
