@@ -350,6 +350,7 @@ impl Core {
             }
             ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
+            ServiceEvent::SessionClosed { part } => self.links.handle_closed_session(part.into()),
             ServiceEvent::FailureNearby => self.links.rouse_neighbour_links(),
             ServiceEvent::Withdrawn { part, is_member } => {
                 self.links.withdraw(part.into(), is_member);

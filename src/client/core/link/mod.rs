@@ -208,6 +208,11 @@ impl Links {
         self.table.ice(id).into_iter().for_each(|link| link.suspect(self.now));
     }
 
+    /// Ends a link unless its peer answers at once, because the service has seen its session close.
+    pub(super) fn handle_closed_session(&mut self, id: LinkId) {
+        self.table.ice(id).into_iter().for_each(|link| link.handle_closed_session(self.now));
+    }
+
     /// Sets whether this node has a grace, for the links that are opened from now on.
     pub(super) fn set_grace(&mut self, has_grace: bool) {
         self.has_grace = has_grace;

@@ -133,6 +133,10 @@ pub(super) enum ServiceEvent {
     Suspect {
         part: Part,
     },
+    /// The neighbour's session has closed, so it has probably crashed.
+    SessionClosed {
+        part: Part,
+    },
     /// Another link of the chain has failed, so a failure may also have reached a neighbour.
     FailureNearby,
     /// The service has ended a link that is not up. `is_member` if the peer stays in the chain.

@@ -158,7 +158,9 @@ impl Script {
             }
             ServiceEvent::Renewed { part, is_new: true } => format!("has a new {part} link"),
             ServiceEvent::Unusable { part, peer } => format!("cannot link {part} to {peer}"),
-            ServiceEvent::Suspect { part } => format!("checks the {part} link"),
+            ServiceEvent::Suspect { part } | ServiceEvent::SessionClosed { part } => {
+                format!("checks the {part} link")
+            }
             ServiceEvent::Bye => {
                 self.client = None;
                 "is gone".into()

@@ -282,7 +282,7 @@ impl ServiceClient {
                 self.handle_link_update(part, link, None, Beyond::of_none(why));
             }
             Message::Suspect { part, link } if self.sides[part].link_number == link => {
-                self.emit(ServiceEvent::Suspect { part });
+                self.emit(ServiceEvent::SessionClosed { part });
             }
             Message::Suspect { .. } => self.emit(ServiceEvent::FailureNearby),
             Message::Signal { part, link, data, near } => {

@@ -2,6 +2,7 @@
 //! the table; `proto-docs/protocol/encrypted-links.md` has the protocol.
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
+//! - [`inquest`]: the quicker detector for a neighbour whose session has closed.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
 //! - [`pipe`]: the direct path of a web page, and `native_pipe` a native node's end of that path.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
@@ -14,6 +15,7 @@
 mod checks;
 mod direct;
 mod dormancy;
+mod inquest;
 mod liveness;
 mod meter;
 #[cfg(feature = "webrtc")]

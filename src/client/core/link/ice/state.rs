@@ -8,6 +8,7 @@ use is::{IceCreds, stun::StunMessage};
 use super::{
     checks::{CheckOutcome, is_stun},
     dormancy::{DataLoad, Dormancy},
+    inquest::{Inquest, InquestStep},
     liveness::{LinkSilence, LinkStage, Liveness},
     meter::RoundTripMedian,
     pace::CheckPace,
@@ -58,6 +59,7 @@ pub(crate) struct IceLink {
     /// works.
     pub(crate) transport: Option<QuicTransport>,
     pub(super) liveness: Liveness,
+    inquest: Option<Inquest>,
     /// The path that the application was told; `None` until the link is up.
     pub(super) path: Option<LinkPath>,
     /// The path that the service was told.
@@ -100,6 +102,7 @@ impl IceLink {
             paths: Paths::new(spec, scope, credentials, has_grace, now),
             transport: None,
             liveness: Liveness::new(now),
+            inquest: None,
             path: None,
             reported: None,
             measured: None,
@@ -273,6 +276,16 @@ impl IceLink {
         self.liveness.suspect(now);
     }
 
+    /// Gives the neighbour a few round trips to show that it has outlived its session.
+    pub(crate) fn handle_closed_session(&mut self, now: Instant) {
+        self.suspect(now);
+        if let Some(transport) = self.path.and(self.transport.as_ref()) {
+            // Only QUIC's estimate includes a queue that has just built up.
+            let round_trip = self.meter.get().max(transport.round_trip());
+            self.inquest.get_or_insert(Inquest::new(round_trip, now));
+        }
+    }
+
     /// The session's instance answers, so its relay is not the reason for a silence. That says
     /// nothing about a link that another instance or an external server relays.
     pub(crate) fn blame_peer(&mut self) {
@@ -289,6 +302,7 @@ impl IceLink {
         self.rouse(now);
         self.paths.has_news = true;
         if is_new {
+            self.inquest = None;
             self.reported = None;
             self.paths.relays.handle_new_number(now);
             self.mark_alive(now);
@@ -305,6 +319,7 @@ impl IceLink {
 
     /// A link that does not come up must time out even if the neighbour answers.
     fn mark_alive(&mut self, now: Instant) {
+        self.inquest.take_if(|it| it.is_answered_at(now));
         // An idle link outlives a break, which QUIC takes for congestion.
         if let Some(transport) = &mut self.transport
             && self.heard_at.is_some_and(|at| at + ACTIVE_FOR <= now)
@@ -480,10 +495,11 @@ impl IceLink {
         if takes_reading && self.readings.poll_due(is_heartbeat, now) {
             transport.send_clock(uptime, now);
         }
-        if silence != LinkSilence::Brief {
+        let step = self.inquest.as_mut().and_then(|it| it.poll(now));
+        if silence != LinkSilence::Brief || step == Some(InquestStep::Ping) {
             transport.ping();
         }
-        silence
+        if step == Some(InquestStep::Dead) { LinkSilence::Expired } else { silence }
     }
 
     fn advance_liveness(&mut self, now: Instant) -> LinkSilence {
@@ -583,7 +599,8 @@ impl IceLink {
     /// Returns the first deadline, of all or of those `after` a time.
     pub(crate) fn poll_timeout(&self, after: Option<Instant>) -> Option<Instant> {
         let transport = self.transport.as_ref().and_then(QuicTransport::poll_timeout);
-        let own = [Some(self.liveness.poll_timeout()), self.resend_at, transport];
+        let inquest = self.inquest.as_ref().map(Inquest::poll_timeout);
+        let own = [Some(self.liveness.poll_timeout()), inquest, self.resend_at, transport];
         self.paths.deadlines().chain(own).filter(|at| *at > after).min()?
     }
 }
