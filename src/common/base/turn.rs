@@ -8,6 +8,14 @@ use turn_client_proto::types::stun::message::{MAGIC_COOKIE, MessageHeader};
 /// The lowest channel number (RFC 8656, 12).
 pub const FIRST_CHANNEL: u16 = 0x4000;
 
+/// The realm of the built-in relay.
+pub const REALM: &str = "emnetchain";
+
+/// The nonce that the built-in relay accepts on every stream. A nonce proves the client's address,
+/// which TCP has done, and prevents replays. Whoever can capture a request from a stream can also
+/// read the credential from the session, because either both have TLS or neither has.
+pub const STREAM_NONCE: &str = "stream";
+
 pub const CHANNEL_HEADER_BYTES: usize = 4;
 
 /// The stream does not carry TURN, or a message is too long. It cannot be resynchronised.

@@ -53,8 +53,7 @@ pub struct LinkDescription {
     /// current attempt at a direct path, and is empty if there is no such channel.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rtc: Option<PipeEnd>,
-    /// Whether this end has a grace period. If both ends do, the link is dormant while it is
-    /// unused.
+    /// Whether this end has a grace period, and so keeps its membership if it is reported early.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub grace: bool,
     /// The milliseconds since this end's process started.
@@ -70,6 +69,9 @@ pub struct RelayTicket {
     pub tcp: Vec<SocketAddr>,
     /// Whether the relay is an instance of the service, and so has its TLS certificate.
     pub builtin: bool,
+    /// Whether it accepts [`crate::base::turn::STREAM_NONCE`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub presign: bool,
     pub user: String,
     pub pass: String,
 }
@@ -142,7 +144,15 @@ mod tests {
             public: Some(address),
             hosts: vec![address; HOSTS_MAX],
             opened: Some(address),
-            relay: Some(RelayTicket { id: u32::MAX, udp, tcp, builtin: false, user, pass }),
+            relay: Some(RelayTicket {
+                id: u32::MAX,
+                udp,
+                tcp,
+                builtin: true,
+                presign: true,
+                user,
+                pass,
+            }),
             allocations: vec![relayed; ALLOCATIONS_MAX],
             rtt: 2000,
             round: u32::MAX,

@@ -40,6 +40,12 @@ pub struct RelayGrant {
     /// Only in a shared grant of the built-in relay: the neighbour's relayed address.
     #[serde(default, skip_serializing_if = "is_default", with = "text")]
     pub peeraddr: Option<SocketAddr>,
+    /// Likewise: this end's relayed address.
+    #[serde(default, skip_serializing_if = "is_default", with = "text")]
+    pub addr: Option<SocketAddr>,
+    /// Likewise: whether the relay accepts [`crate::base::turn::STREAM_NONCE`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub presign: bool,
     /// In a cluster: the instance that issued the grant.
     #[serde(default, skip_serializing_if = "is_default")]
     pub instance: Option<u64>,

@@ -22,8 +22,6 @@ use subtle::ConstantTimeEq as _;
 use super::options::SharedSecret;
 use crate::base::ids::MemberId;
 
-pub(super) const REALM: &str = "emnetchain";
-
 /// The IPv4 dummy address (RFC 7600). Nothing that is sent there directly reaches a host.
 pub(super) const RELAYED_IP: Ipv4Addr = Ipv4Addr::new(192, 0, 0, 8);
 

@@ -26,12 +26,18 @@ use turn_client_proto::types::{
 
 use super::{
     counters::TurnCounters,
-    credentials::{CredentialIssuer, GrantEnd, REALM, RELAYED_IP, holder_of},
+    credentials::{CredentialIssuer, GrantEnd, RELAYED_IP, holder_of},
     framing::CHANNELS,
     options::RelayOptions,
-    table::{AllocationTable, EndAllocation, FiveTuple},
+    table::{AllocationTable, ClientTransport, EndAllocation, FiveTuple},
 };
-use crate::{base::ids::MemberId, net::ratelimit::TokenBucket};
+use crate::{
+    base::{
+        ids::MemberId,
+        turn::{REALM, STREAM_NONCE},
+    },
+    net::ratelimit::TokenBucket,
+};
 
 /// The lifetime of every allocation: the standard's default, which is also our maximum.
 pub(super) const LIFETIME_SECONDS: u32 = 600;
@@ -101,7 +107,9 @@ impl TurnExchange<'_> {
         {
             return Err(ErrorCode::UNAUTHORIZED);
         }
-        if !self.issuer.is_fresh(nonce.nonce(), self.from.client, self.now) {
+        let is_presigned =
+            self.from.transport != ClientTransport::Udp && nonce.nonce() == STREAM_NONCE;
+        if !is_presigned && !self.issuer.is_fresh(nonce.nonce(), self.from.client, self.now) {
             return Err(ErrorCode::STALE_NONCE);
         }
         Ok(Authenticated { end, holder, key })

@@ -23,8 +23,8 @@ impl LinkSpec {
 /// The two ends of a link must have different roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::client::core) enum LinkRole {
-    /// Controls ICE, and is the QUIC client. Of two neighbours, it asks for a relay first, and
-    /// reports the path.
+    /// Controls ICE, and is the QUIC client. Of two neighbours, it reports the path, and its
+    /// relay is preferred.
     Initiator,
     Responder,
 }

@@ -226,9 +226,9 @@ impl RelayService {
         };
         let ListedAddresses { udp, tcp, port } = listed;
         let ([first, second], addresses) = (credentials, relayed_addresses(grant));
-        let (own, peer, peer_address) = match link_end.is_some_and(|end| end.is_second) {
-            true => (second, first, addresses[0]),
-            false => (first, second, addresses[1]),
+        let (own, peer, [address, peer_address]) = match link_end.is_some_and(|end| end.is_second) {
+            true => (second, first, [addresses[1], addresses[0]]),
+            false => (first, second, addresses),
         };
         Ok(RelayGrant {
             udp,
@@ -241,6 +241,8 @@ impl RelayService {
             ttl: ttl.as_secs(),
             id: link_end.map(|_| grant as u32),
             peeraddr: link_end.and(port).map(|_| peer_address),
+            addr: link_end.and(port).map(|_| address),
+            presign: link_end.and(port).is_some(),
             ..RelayGrant::default()
         })
     }

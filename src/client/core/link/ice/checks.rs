@@ -64,6 +64,8 @@ pub(super) struct Checks {
     /// response's source with the request's destination.
     requests: VecDeque<(TransId, SocketAddr, Instant)>,
     nominated: Option<SocketAddr>,
+    /// The source of the neighbour's first authentic check.
+    checked_from: Option<SocketAddr>,
     /// `None` if the agent has work to do now.
     due_at: Option<Instant>,
     checked_at: Option<Instant>,
@@ -106,6 +108,7 @@ impl Checks {
             addresses,
             requests,
             nominated: None,
+            checked_from: None,
             due_at: None,
             checked_at: None,
             pace: CheckPace::Active,
@@ -183,7 +186,10 @@ impl Checks {
         if !self.knows(source) {
             self.addresses.push(RemoteAddress { address: source, answered_at: None });
         }
-        let Some(awaited) = awaited.filter(|_| !is_request) else { return CheckOutcome::Request };
+        let Some(awaited) = awaited.filter(|_| !is_request) else {
+            self.checked_from.get_or_insert(source);
+            return CheckOutcome::Request;
+        };
         let sent_at = self.requests[awaited].2;
         self.requests.remove(awaited);
         self.note_answer(source, now);
@@ -245,6 +251,10 @@ impl Checks {
     /// Returns the addresses that have never answered.
     pub(super) fn unanswered(&self) -> impl Iterator<Item = SocketAddr> {
         self.addresses.iter().filter(|it| it.answered_at.is_none()).map(|it| it.address)
+    }
+
+    pub(super) fn checked_from(&self) -> Option<SocketAddr> {
+        self.checked_from
     }
 
     pub(super) fn nominated(&self) -> Option<SocketAddr> {

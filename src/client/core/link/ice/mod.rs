@@ -111,6 +111,10 @@ impl Links {
         }
         if network.page.is_some() {
             link.paths.pipe.seed((self.rng)() as u32);
+            if spec.member().is_none() {
+                let paths = &mut link.paths;
+                paths.relays.dial_early((self.rng)() as u64, &paths.scope, &mut self.actions);
+            }
         }
         self.insert(spec, Box::new(link));
     }
@@ -192,16 +196,15 @@ impl Links {
             // Before WELCOME, the offer is not from the instance that the link knows.
             scope: AddressScope::new(LocalNetwork { instance, ..local }, peer),
             is_welcomed: network.is_welcomed,
-            is_link_up: link.path.is_some(),
         };
         paths.has_news |= paths.relays.handle_offer(offer, random, &context, now);
     }
 
     fn start_transport(&mut self, id: LinkId) {
-        let Some(link) = self.table.ice(id).filter(|link| link.transport.is_none()) else { return };
+        let Some(link) = self.table.ice(id) else { return };
         let is_client = link.paths.role == LinkRole::Initiator;
-        if let Some(remote) = &link.paths.remote
-            && (!is_client || link.paths.selected.is_some())
+        if link.poll_handshake(self.now)
+            && let Some(remote) = &link.paths.remote
         {
             debug!(is_client, "starting QUIC");
             let own = &self.identity;

@@ -14,6 +14,7 @@ use super::{
     pipe::PipeSlot,
     relays::Relays,
     retry::{BACKOFF, DirectRetries},
+    route::TicketSource,
     scope::{AddressScope, LocalNetwork},
     timing::RoundTrips,
 };
@@ -300,13 +301,25 @@ impl Paths {
     fn answered(&self) -> impl Iterator<Item = (SelectedPath, Instant, u8)> {
         let nominated = self.direct.checks.as_ref().and_then(Checks::nominated);
         let direct = self.direct.checks.iter().flat_map(Checks::answered).map(move |(to, at)| {
-            (SelectedPath::Direct(to), at, if nominated == Some(to) { 3 } else { 2 })
+            (SelectedPath::Direct(to), at, if nominated == Some(to) { 4 } else { 3 })
         });
-        let relayed = self.relays.routes.iter().filter_map(|route| {
-            let rank = u8::from(!route.is_retired());
+        // Both ends must prefer the same relay, or the link could never be dormant.
+        let initiator = match self.role {
+            LinkRole::Initiator => TicketSource::Own,
+            LinkRole::Responder => TicketSource::Peer,
+        };
+        let relayed = self.relays.routes.iter().filter_map(move |route| {
+            let rank = u8::from(!route.is_retired()) + u8::from(route.sources.contains(&initiator));
             Some((SelectedPath::Relayed(route.ticket.id), route.answered_at()?, rank))
         });
         direct.chain(relayed)
+    }
+
+    /// Returns a path on which an authentic check from the neighbour has arrived.
+    pub(super) fn checked_by_peer(&self) -> Option<SelectedPath> {
+        let direct = self.direct.checks.as_ref().and_then(Checks::checked_from);
+        let route = self.relays.routes.iter().find(|route| route.is_checked());
+        direct.map(SelectedPath::Direct).or(route.map(|it| SelectedPath::Relayed(it.ticket.id)))
     }
 
     /// Returns whether the selected path has answered its latest checks.
@@ -318,15 +331,16 @@ impl Paths {
         self.direct_since.is_some()
     }
 
-    /// Sends a batch of QUIC packets on the selected path.
+    /// Sends a batch of QUIC packets.
     pub(super) fn send(
         &mut self,
+        path: SelectedPath,
         (bytes, segment_size): (Vec<u8>, usize),
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        match self.selected {
-            Some(SelectedPath::Direct(to)) => {
+        match path {
+            SelectedPath::Direct(to) => {
                 actions.push(Action::TransmitBatch {
                     socket: self.socket,
                     to,
@@ -336,13 +350,12 @@ impl Paths {
                 #[cfg(feature = "webrtc")]
                 self.native_pipes.divert(actions, now);
             }
-            Some(SelectedPath::Relayed(id)) => {
+            SelectedPath::Relayed(id) => {
                 let route = self.relays.routes.iter_mut().find(|it| it.ticket.id == id);
                 let Some(route) = route else { return };
                 bytes.chunks(segment_size).for_each(|packet| route.send(packet, now));
                 route.flush(now, actions);
             }
-            None => {}
         }
     }
 

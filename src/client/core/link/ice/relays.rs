@@ -1,7 +1,7 @@
 //! The relayed paths of a link: when to ask the service for a relay, and which tickets to keep.
 //!
-//! The initiator asks its instance at once. The responder asks its own if no direct path works
-//! after a second, so a relayed link usually has a standby on another instance. A node that moves
+//! Both ends ask their instances at once, so they allocate at the same time. If those are two
+//! instances, the link uses the initiator's relay, and the other is its standby. A node that moves
 //! to another instance asks again, and the link follows.
 //!
 //! An end of a member link asks only if it has messages for the peer, and no direct path works.
@@ -14,7 +14,7 @@ use std::{net::SocketAddr, time::Duration};
 use super::{
     checks::CheckCredentials,
     pace::CheckPace,
-    route::{RelayRoute, TicketSource},
+    route::{EarlyChannel, RelayRoute, TicketSource},
     scope::AddressScope,
     timing::RoundTrips,
 };
@@ -26,7 +26,7 @@ use crate::{
         sanitise::plain,
     },
     client::core::{
-        action::Action,
+        action::{Action, RelayTransport},
         link::spec::{LinkRole, LinkSpec},
     },
     wire::{
@@ -35,11 +35,10 @@ use crate::{
     },
 };
 
-/// The responder's wait for a direct path.
-const STANDBY_DELAY: Duration = Duration::from_secs(1);
-
-/// The initiator's wait if the nodes seem to share a network, where a relay is rarely needed.
+/// The initiator's and the responder's wait for a direct path if the nodes seem to share a network,
+/// where a relay is rarely needed.
 const SAME_NETWORK_DELAY: Duration = Duration::from_millis(300);
+const STANDBY_DELAY: Duration = Duration::from_secs(1);
 
 /// The least wait of a member link for a direct path, once it has the peer's description.
 const ON_DEMAND_DELAY: Duration = Duration::from_millis(500);
@@ -56,7 +55,6 @@ pub(super) struct OfferContext {
     /// With the instance that has made it.
     pub(super) scope: AddressScope,
     pub(super) is_welcomed: bool,
-    pub(super) is_link_up: bool,
 }
 
 /// The relays of one link.
@@ -65,6 +63,8 @@ pub(super) struct Relays {
     pub(super) routes: Vec<RelayRoute>,
     /// When to send RELAY; `None` while this end has a ticket, or needs none.
     ask_at: Option<Instant>,
+    /// The channel that waits for the first grant.
+    early: Option<EarlyChannel>,
     /// The neighbour's half of this end's ticket.
     for_peer: Option<RelayTicket>,
     /// The last ticket from the neighbour, which its descriptions repeat.
@@ -81,17 +81,17 @@ pub(super) struct Relays {
 impl Relays {
     pub(super) fn new(spec: LinkSpec, scope: &AddressScope, now: Instant) -> Self {
         let may_ask = spec.member().is_none();
+        // A placeholder is weak evidence: most nodes without UDP need the relay.
+        let is_near = scope.shares_network() && !is_discard_only(scope.peer.ip());
         let delay = match spec.role {
-            LinkRole::Responder => STANDBY_DELAY,
-            // A placeholder is weak evidence: most nodes without UDP need the relay.
-            LinkRole::Initiator if scope.shares_network() && !is_discard_only(scope.peer.ip()) => {
-                SAME_NETWORK_DELAY
-            }
-            LinkRole::Initiator => Duration::ZERO,
+            LinkRole::Initiator if is_near => SAME_NETWORK_DELAY,
+            LinkRole::Responder if is_near => STANDBY_DELAY,
+            LinkRole::Initiator | LinkRole::Responder => Duration::ZERO,
         };
         Self {
             routes: Vec::new(),
             ask_at: may_ask.then_some(now + delay),
+            early: None,
             for_peer: None,
             from_peer: None,
             at_own_instance: None,
@@ -99,6 +99,32 @@ impl Relays {
             may_ask,
             is_released: false,
         }
+    }
+
+    /// Opens a page's WebSocket to its instance's relay while RELAY is under way, because that
+    /// handshake takes two or three round trips. `channel` is random.
+    pub(super) fn dial_early(
+        &mut self,
+        channel: u64,
+        scope: &AddressScope,
+        actions: &mut Vec<Action>,
+    ) {
+        let server = scope.local.instance;
+        let transport =
+            if scope.local.is_secure { RelayTransport::Tls } else { RelayTransport::Tcp };
+        self.early = Some(EarlyChannel { server: (server, transport), channel });
+        actions.push(Action::OpenRelay { channel, server, transport });
+    }
+
+    /// Notes that a channel has closed, and returns whether it was a route's.
+    pub(super) fn handle_closed(&mut self, channel: u64, why: &str) -> bool {
+        self.early.take_if(|early| early.channel == channel);
+        let route = self.routes.iter_mut().find(|it| it.has_channel(channel));
+        route.map(|route| route.handle_closed(why)).is_some()
+    }
+
+    fn close_early_channel(&mut self, actions: &mut Vec<Action>) {
+        actions.extend(self.early.take().map(|early| Action::CloseRelay(early.channel)));
     }
 
     /// Lets a member link ask for a relay, after a wait for a direct path.
@@ -133,7 +159,7 @@ impl Relays {
         &mut self,
         offer: RelayOffer<'_>,
         random: u128,
-        OfferContext { scope, is_welcomed, is_link_up }: &OfferContext,
+        OfferContext { scope, is_welcomed }: &OfferContext,
         now: Instant,
     ) -> bool {
         let offer = match offer {
@@ -164,10 +190,14 @@ impl Relays {
             self.at_own_instance = own.builtin.then_some(id);
             self.retire(TicketSource::Own, now);
         }
+        let early = self.early;
         let route = self.add(own, TicketSource::Own, (random >> 64) as u64, scope);
-        // A new link waits for the neighbour's description, or the relay would drop its checks.
-        if let Some(address) = offer.peeraddr.filter(|_| *is_link_up) {
+        route.promised = offer.addr;
+        if let Some(address) = offer.peeraddr {
             route.set_peer(address, now);
+        }
+        if early.is_some_and(|early| route.adopt(early)) {
+            self.early = None;
         }
         *is_welcomed
     }
@@ -232,6 +262,10 @@ impl Relays {
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
+        // RELAY has been answered, and no route has taken the channel.
+        if self.ask_at.is_none() || self.obstacle.is_some() {
+            self.close_early_channel(actions);
+        }
         while let Some(index) = self.obsolete_route(times.to_peer(2, RETIREMENT_DELAY)) {
             let mut route = self.routes.remove(index);
             route.close(now, actions);
@@ -258,7 +292,7 @@ impl Relays {
         let least_useful = || {
             let (_newest, older) = self.routes.split_last()?;
             let worth = |it: &RelayRoute| {
-                (it.answered_at().is_some(), !it.is_retired(), it.candidate().is_some())
+                (it.answered_at().is_some(), !it.is_retired(), it.allocated().is_some())
             };
             (0..older.len()).min_by_key(|index| worth(&older[*index]))
         };
@@ -269,6 +303,7 @@ impl Relays {
     /// Frees all allocations for good.
     pub(super) fn release(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.routes.drain(..).for_each(|mut route| route.close(now, actions));
+        self.close_early_channel(actions);
         self.is_released = true;
         self.ask_at = None;
         self.for_peer = None;
@@ -313,5 +348,5 @@ fn ticket(
     let builtin = offer.port.is_some();
     let user = user.to_owned();
     let pass = pass.to_owned();
-    RelayTicket { id, udp, tcp, builtin, user, pass }.validated()
+    RelayTicket { id, udp, tcp, builtin, presign: offer.presign, user, pass }.validated()
 }

@@ -50,6 +50,13 @@ struct RelayAttempt {
     failure: Option<String>,
 }
 
+/// A channel that was opened before its ticket arrived.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EarlyChannel {
+    pub(super) server: (SocketAddr, RelayTransport),
+    pub(super) channel: u64,
+}
+
 /// The end that has obtained a ticket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TicketSource {
@@ -71,10 +78,13 @@ pub(super) struct RelayRoute {
     attempts: usize,
     attempt: Option<RelayAttempt>,
     next_channel: u64,
+    /// Whether `next_channel` is open already.
+    is_dialled: bool,
+    /// This end's relayed address, if the grant has named it in advance.
+    pub(super) promised: Option<SocketAddr>,
     /// The neighbour's relayed address.
     peer: Option<SocketAddr>,
     checks: Option<Checks>,
-    has_request: bool,
     times: RoundTrips,
     pace: CheckPace,
 }
@@ -91,9 +101,10 @@ impl RelayRoute {
             attempts: 0,
             attempt: None,
             next_channel: first_channel,
+            is_dialled: false,
+            promised: None,
             peer: None,
             checks: None,
-            has_request: false,
             times: RoundTrips::default(),
             pace: CheckPace::Active,
         }
@@ -119,9 +130,30 @@ impl RelayRoute {
         self.attempt.is_none() && self.attempts >= ROUNDS_MAX * self.servers.len()
     }
 
+    /// Takes over a channel if it leads to this route's first address. Returns whether it has.
+    pub(super) fn adopt(&mut self, early: EarlyChannel) -> bool {
+        let is_unused = self.attempt.is_none() && self.attempts == 0;
+        let fits = is_unused && self.servers.first() == Some(&early.server);
+        if fits {
+            self.next_channel = early.channel;
+            self.is_dialled = true;
+        }
+        fits
+    }
+
+    /// Returns the relayed address while it is allocated.
+    pub(super) fn allocated(&self) -> Option<SocketAddr> {
+        self.attempt.as_ref()?.allocation.relayed()
+    }
+
     pub(super) fn candidate(&self) -> Option<RelayedCandidate> {
-        let address = self.attempt.as_ref()?.allocation.relayed()?;
+        let address = self.allocated().or(self.promised)?;
         Some(RelayedCandidate { id: self.ticket.id, address })
+    }
+
+    /// Returns whether a check from the neighbour has arrived through this relay.
+    pub(super) fn is_checked(&self) -> bool {
+        self.checks.as_ref().is_some_and(|checks| checks.checked_from().is_some())
     }
 
     /// Returns when the neighbour last answered a check through this relay.
@@ -162,14 +194,12 @@ impl RelayRoute {
             if !is_stun(payload) {
                 return packet(payload);
             }
+            let is_first = checks.checked_from().is_none();
             match checks.handle_stun(peer, payload, now) {
                 CheckOutcome::Answer(time) => round_trip = Some(time),
                 // The relay dropped our earlier checks, because the neighbour was not ready.
-                CheckOutcome::Request if !self.has_request => {
-                    self.has_request = true;
-                    if checks.answered().next().is_none() {
-                        checks.restart();
-                    }
+                CheckOutcome::Request if is_first && checks.answered().next().is_none() => {
+                    checks.restart();
                 }
                 CheckOutcome::Request | CheckOutcome::Rejected => {}
             }
@@ -240,10 +270,7 @@ impl RelayRoute {
         if let (Some(attempt), Some(peer)) = (&mut self.attempt, self.peer)
             && let Some(credentials) = credentials.filter(|_| attempt.allocation.can_send())
         {
-            let checks = self.checks.get_or_insert_with(|| {
-                self.has_request = false;
-                Checks::new(credentials)
-            });
+            let checks = self.checks.get_or_insert_with(|| Checks::new(credentials));
             checks.add_candidate(peer, true);
             checks.drive(pace, now, |_, bytes| attempt.allocation.send(&bytes, now));
         }
@@ -262,11 +289,10 @@ impl RelayRoute {
         let round = self.attempts / self.servers.len();
         let deadline = Some(now + self.times.dial_delay + timeout * (1 << round));
         let channel = self.next_channel;
-        let RelayTicket { user, pass, .. } = &self.ticket;
         self.attempts += 1;
         self.next_channel = channel.wrapping_add(1);
         debug!(%server, %transport, "allocating at a relay");
-        let mut allocation = Allocation::new(server, transport, user, pass, now);
+        let mut allocation = Allocation::for_ticket(server, transport, &self.ticket, now);
         self.peer.into_iter().for_each(|peer| allocation.set_peer(peer, now));
         self.attempt = Some(RelayAttempt {
             server: (server, transport),
@@ -275,7 +301,9 @@ impl RelayRoute {
             deadline,
             failure: None,
         });
-        actions.push(Action::OpenRelay { channel, server, transport });
+        if !std::mem::take(&mut self.is_dialled) {
+            actions.push(Action::OpenRelay { channel, server, transport });
+        }
     }
 
     /// Frees the allocation, and closes its channel.
@@ -283,6 +311,9 @@ impl RelayRoute {
         self.attempt.iter_mut().for_each(|it| it.allocation.release(now));
         self.flush(now, actions);
         actions.extend(self.attempt.take().map(|it| Action::CloseRelay(it.channel)));
+        if std::mem::take(&mut self.is_dialled) {
+            actions.push(Action::CloseRelay(self.next_channel));
+        }
         self.checks = None;
     }
 

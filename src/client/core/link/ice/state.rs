@@ -55,9 +55,11 @@ const SEGMENTS_MAX: usize = 48;
 pub(crate) struct IceLink {
     pub(crate) peer: Arc<PeerInfo>,
     pub(super) paths: Paths,
-    /// The responder listens once it has the neighbour's key; the initiator connects once a path
-    /// works.
+    /// The responder listens once it has the neighbour's key; the initiator connects once a check
+    /// has passed in either direction.
     pub(crate) transport: Option<QuicTransport>,
+    /// The path on which the initiator has begun its handshake while none was selected, and when.
+    trial: Option<(SelectedPath, Instant)>,
     pub(super) liveness: Liveness,
     inquest: Option<Inquest>,
     /// The path that the application was told; `None` until the link is up.
@@ -101,6 +103,7 @@ impl IceLink {
             peer,
             paths: Paths::new(spec, scope, credentials, has_grace, now),
             transport: None,
+            trial: None,
             liveness: Liveness::new(now),
             inquest: None,
             path: None,
@@ -413,10 +416,7 @@ impl IceLink {
     }
 
     pub(crate) fn handle_relay_closed(&mut self, channel: u64, why: &str) {
-        for route in self.paths.relays.routes.iter_mut().filter(|it| it.has_channel(channel)) {
-            route.handle_closed(why);
-            self.has_input = true;
-        }
+        self.has_input |= self.paths.relays.handle_closed(channel, why);
     }
 
     pub(crate) fn handle_pipe_event(&mut self, id: PipeId, event: &PipeEvent<'_>, now: Instant) {
@@ -430,6 +430,25 @@ impl IceLink {
             }
             PipeEvent::Received(bytes) => _ = self.handle_datagram(id.address(), bytes, now),
         }
+    }
+
+    /// Returns whether to start a new transport now.
+    ///
+    /// A check from the neighbour arrives half a round trip before the answer to this end's own, or
+    /// more, so the initiator tries that path at once. If the trial was misled or slow, QUIC has
+    /// backed off by the time that a path is selected, so the handshake begins anew.
+    pub(super) fn poll_handshake(&mut self, now: Instant) -> bool {
+        if self.paths.role == LinkRole::Responder {
+            return self.transport.is_none();
+        }
+        let Some(selected) = self.paths.selected else {
+            let path = self.paths.checked_by_peer().filter(|_| self.transport.is_none());
+            self.trial = path.map(|path| (path, now)).or(self.trial);
+            return path.is_some();
+        };
+        let trial = self.trial.take();
+        let has_failed = trial.is_some_and(|(path, at)| path != selected || at + BACKOFF_MAX < now);
+        self.transport.as_ref().is_none_or(|it| has_failed && !it.is_established())
     }
 
     /// Returns whether the link has come up, or has moved to another kind of path.
@@ -519,16 +538,18 @@ impl IceLink {
         self.liveness.handle_timeout(stage, self.meter.get(), now)
     }
 
-    /// Sends the transport's packets, if a path has the neighbour's consent.
+    /// Sends the transport's packets, if a path has the neighbour's consent. The handshake needs
+    /// none, because it carries no data.
     pub(super) fn transmit(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let (Some(transport), Some(path)) = (&mut self.transport, self.paths.selected) else {
-            return;
-        };
-        if self.measured.replace(path).is_some_and(|measured| measured != path) {
+        let Some(transport) = &mut self.transport else { return };
+        let trial = self.trial.filter(|_| self.path.is_none()).map(|(path, _)| path);
+        let Some(path) = self.paths.selected.or(trial) else { return };
+        if self.paths.selected.is_some() && self.measured.replace(path).is_some_and(|it| it != path)
+        {
             transport.path_changed(now);
         }
         while let Some(batch) = transport.poll_transmit(now, SEGMENTS_MAX) {
-            self.paths.send(batch, now, actions);
+            self.paths.send(path, batch, now, actions);
         }
     }
 

@@ -29,6 +29,10 @@ pub(crate) const PACKET_BYTES_MAX: u16 = 1232;
 /// The round-trip time that is assumed until one is measured.
 pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 
+/// BBR's first congestion window. With RFC 9002's ten packets, a first message of 20 kB would wait a
+/// round trip for its second half. Chromium's QUIC starts with 32.
+const INITIAL_WINDOW: u64 = 24 * PACKET_BYTES_MAX as u64;
+
 /// The floor's window allows for this much delayed acknowledgement and jitter. It is based on the
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
 const DELAY_ALLOWANCE: Duration = Duration::from_millis(60);
@@ -69,7 +73,11 @@ pub enum Congestion {
 impl Congestion {
     fn build(self, now: Instant) -> Box<dyn Controller> {
         match self {
-            Self::Bbr => Arc::new(Bbr3Config::default()).build(now, PACKET_BYTES_MAX),
+            Self::Bbr => {
+                let mut config = Bbr3Config::default();
+                config.initial_window(INITIAL_WINDOW);
+                Arc::new(config).build(now, PACKET_BYTES_MAX)
+            }
             Self::Cubic => Arc::new(CubicConfig::default()).build(now, PACKET_BYTES_MAX),
         }
     }

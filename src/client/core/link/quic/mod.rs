@@ -296,7 +296,8 @@ impl QuicTransport {
         Some((packets, transmit.segment_size.unwrap_or(transmit.size)))
     }
 
-    /// Returns whether both ends have accepted each other's key. It stays true after the end.
+    /// Returns whether the peer has proven its key. A client sends data from then on, with the last
+    /// flight of its handshake. It stays true after the end.
     pub(crate) fn is_established(&self) -> bool {
         self.streams.is_some()
     }
@@ -491,7 +492,7 @@ impl QuicTransport {
                     self.select(at);
                     self.end.get_or_insert(reason.into());
                 }
-            } else if matches!(event, Event::HandshakeConfirmed) {
+            } else if matches!(event, Event::Connected) {
                 self.select(at);
                 self.open_streams(now);
             } else if matches!(event, Event::Stream(StreamEvent::Opened { .. }))

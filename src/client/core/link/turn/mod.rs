@@ -27,9 +27,12 @@ use self::{
     framing::{CHANNELS_MAX, PAYLOAD_BYTES_MAX},
     requests::{TurnOutcome, TurnRequest, TurnRequests},
 };
-use crate::base::{
-    clock::Instant,
-    turn::{BadFraming, FIRST_CHANNEL},
+use crate::{
+    base::{
+        clock::Instant,
+        turn::{BadFraming, FIRST_CHANNEL},
+    },
+    wire::description::RelayTicket,
 };
 
 /// Interval between ChannelBind requests. They also refresh the permission, which lasts 300 s.
@@ -76,6 +79,9 @@ pub(crate) struct Allocation {
     phase: AllocationPhase,
     requests: TurnRequests,
     channel: Option<PeerChannel>,
+    /// Whether ChannelBind and payloads follow a signed Allocate without waiting for its response.
+    /// It ends with the first response to a ChannelBind.
+    is_pipelined: bool,
     /// Every peer so far, by channel. A server refuses a second channel for the same peer.
     peers: Vec<SocketAddr>,
     /// The incomplete message at the end of the stream.
@@ -95,22 +101,52 @@ impl Allocation {
         pass: &str,
         now: Instant,
     ) -> Self {
+        Self::idle(server, transport, TurnCredentials::new(user, pass), now).started(now)
+    }
+
+    /// The same with the shortcuts that a ticket's relay allows. The built-in relay handles requests
+    /// in their order, but an external server may authenticate each in the background.
+    pub(crate) fn for_ticket(
+        server: SocketAddr,
+        transport: RelayTransport,
+        ticket: &RelayTicket,
+        now: Instant,
+    ) -> Self {
+        let credentials = TurnCredentials::new(&ticket.user, &ticket.pass);
+        let mut allocation = Self::idle(server, transport, credentials, now);
+        allocation.is_pipelined = ticket.builtin;
+        if ticket.presign && transport != RelayTransport::Udp {
+            allocation.requests.presign();
+        }
+        allocation.started(now)
+    }
+
+    fn idle(
+        server: SocketAddr,
+        transport: RelayTransport,
+        credentials: TurnCredentials,
+        now: Instant,
+    ) -> Self {
         let is_stream = transport != RelayTransport::Udp;
-        let mut allocation = Self {
+        Self {
             server,
             transport,
             phase: AllocationPhase::Allocating,
-            requests: TurnRequests::new(server, is_stream, TurnCredentials::new(user, pass), now),
+            requests: TurnRequests::new(server, is_stream, credentials, now),
             channel: None,
+            is_pipelined: false,
             peers: Vec::new(),
             partial: Vec::new(),
             transmits: VecDeque::new(),
             deadline: None,
             heard_at: now,
-        };
-        allocation.requests.start(TurnRequest::Allocate, now);
-        allocation.drive(now);
-        allocation
+        }
+    }
+
+    fn started(mut self, now: Instant) -> Self {
+        self.requests.start(TurnRequest::Allocate, now);
+        self.drive(now);
+        self
     }
 
     /// Handles one datagram, or any piece of the stream. Calls `data` for each payload from the
@@ -168,7 +204,7 @@ impl Allocation {
         Some(why)
     }
 
-    /// Sets the only peer, and binds a channel to it as soon as the allocation exists.
+    /// Sets the only peer, and binds a channel to it as soon as possible.
     pub(crate) fn set_peer(&mut self, peer: SocketAddr, now: Instant) {
         if self.channel.as_ref().is_some_and(|channel| channel.peer == peer) {
             return;
@@ -188,7 +224,15 @@ impl Allocation {
     /// Returns whether [`Self::send`] sends. It does not wait for the ChannelBind response: the
     /// request precedes the payload, so the server has the permission by then unless it was lost.
     pub(crate) fn can_send(&self) -> bool {
-        self.relayed().is_some() && self.channel.is_some()
+        self.may_bind() && self.channel.is_some()
+    }
+
+    fn may_bind(&self) -> bool {
+        match self.phase {
+            AllocationPhase::Allocating => self.is_pipelined && self.requests.is_challenged(),
+            AllocationPhase::Allocated { .. } => true,
+            AllocationPhase::Released | AllocationPhase::Failed(_) => false,
+        }
     }
 
     /// Sends a payload to the peer, or drops it.
@@ -260,6 +304,7 @@ impl Allocation {
             TurnRequest::Refresh => self.relayed(),
             TurnRequest::Release => return,
             TurnRequest::Bind { .. } => {
+                self.is_pipelined = false;
                 if let Some(channel) = &mut self.channel {
                     channel.is_bound = true;
                     channel.bind_at = Some(now + REBIND_INTERVAL);
@@ -288,15 +333,17 @@ impl Allocation {
             if refresh_at.take_if(|at| *at <= now).is_some() {
                 self.requests.start(TurnRequest::Refresh, now);
             }
-            if let Some(PeerChannel { peer, number, bind_at, .. }) = &mut self.channel {
-                let keepalive_at = self.heard_at + KEEPALIVE_INTERVAL;
-                if bind_at.take_if(|at| keepalive_at.min(*at) <= now).is_some() {
-                    self.requests.start(TurnRequest::Bind { channel: *number, peer: *peer }, now);
-                }
-                deadlines[0] = bind_at.map(|at| at.min(keepalive_at));
-            }
             deadlines[1] = *refresh_at;
             deadlines[2] = Some(*expires_at);
+        }
+        if self.may_bind()
+            && let Some(PeerChannel { peer, number, bind_at, .. }) = &mut self.channel
+        {
+            let keepalive_at = self.heard_at + KEEPALIVE_INTERVAL;
+            if bind_at.take_if(|at| keepalive_at.min(*at) <= now).is_some() {
+                self.requests.start(TurnRequest::Bind { channel: *number, peer: *peer }, now);
+            }
+            deadlines[0] = bind_at.map(|at| at.min(keepalive_at));
         }
         deadlines[3] = self.requests.drive(now);
         self.deadline = deadlines.into_iter().flatten().min().filter(|_| self.failure().is_none());
@@ -304,6 +351,11 @@ impl Allocation {
         let Some(ended) = self.requests.ended.pop() else { return };
         match ended {
             (TurnRequest::Release, _) | (_, TurnOutcome::Granted) => {}
+            // It has overtaken the Allocate, or that was lost.
+            (TurnRequest::Bind { .. }, TurnOutcome::Refused(_)) if self.is_pipelined => {
+                self.is_pipelined = false;
+                self.channel.iter_mut().for_each(|channel| channel.bind_at = Some(now));
+            }
             (_, TurnOutcome::Refused(why)) => return self.fail(&why),
             (TurnRequest::Allocate, TurnOutcome::TimedOut) => return self.fail("does not answer"),
             // The allocation outlives a short outage, so keep asking until it expires.

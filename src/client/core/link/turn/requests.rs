@@ -18,14 +18,17 @@ use turn_client_proto::{
         attribute::{ChannelNumber, Lifetime, RequestedTransport, XorPeerAddress},
         message::{ALLOCATE, CHANNEL_BIND, REFRESH},
         stun::{
-            attribute::ErrorCode,
+            attribute::{ErrorCode, Nonce, Realm},
             message::{Message, MessageClass, MessageWriteVec, StunWriteError, TransactionId},
             prelude::{MessageWrite as _, MessageWriteExt as _},
         },
     },
 };
 
-use crate::base::clock::Instant;
+use crate::base::{
+    clock::Instant,
+    turn::{REALM, STREAM_NONCE},
+};
 
 /// The first and the longest retransmission timeout. With [`TRANSMISSIONS`], a request times out
 /// after about 10 s, on a stream too.
@@ -97,6 +100,21 @@ impl TurnRequests {
         auth.set_credentials(credentials.into());
         let (open, transmits, ended) = Default::default();
         Self { server, agent, auth, is_challenged: false, open, epoch: now, transmits, ended }
+    }
+
+    /// Signs even the first request, for a stream to the built-in relay. The library learns a nonce
+    /// only from a challenge, so it is shown the one that the relay would send.
+    pub(super) fn presign(&mut self) {
+        let request = Message::builder_request(ALLOCATE, MessageWriteVec::new()).finish();
+        let request = Message::from_bytes(&request).expect("it was just built");
+        let mut challenge = Message::builder_error(&request, MessageWriteVec::new());
+        let code = ErrorCode::builder(ErrorCode::UNAUTHORIZED).build().expect("it is standard");
+        challenge.push_attribute_unchecked(&code);
+        challenge.push_attribute_unchecked(&Realm::new(REALM).expect("it is short"));
+        challenge.push_attribute_unchecked(&Nonce::new(STREAM_NONCE).expect("it is short"));
+        let challenge = challenge.finish();
+        let challenge = Message::from_bytes(&challenge).expect("it was just built");
+        self.is_challenged = self.auth.validate_incoming_message(&challenge).is_ok();
     }
 
     pub(super) fn is_challenged(&self) -> bool {

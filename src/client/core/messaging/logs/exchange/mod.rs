@@ -6,12 +6,12 @@
 //!
 //! # Invariants
 //!
-//! All state belongs to one neighbour, and is discarded when the side's mode changes. No entry is
-//! sent before the neighbour's summary is complete. After that each log is sent in order and
-//! without gaps: a range that is not sent is replaced by a hole. An acknowledgement covers only
-//! entries that both the local receiver and the opposite side have acknowledged, and never
-//! overtakes a receipt or a doubt about those entries. There are cursors only for logs that are in
-//! the store.
+//! All state belongs to one neighbour, and is discarded when the side's mode changes. Until the
+//! neighbour's summary is complete, it is sent only a newcomer's first entries. Each log is sent in
+//! order and without gaps: a range that is not sent is replaced by a hole. An acknowledgement
+//! covers only entries that both the local receiver and the opposite side have acknowledged, and
+//! never overtakes a receipt or a doubt about those entries. There are cursors only for logs that
+//! are in the store.
 
 mod cursor;
 mod fetch;
@@ -517,7 +517,7 @@ impl NeighbourExchange {
         view: &NodeView,
     ) -> Option<ProvenEntry> {
         if !self.is_synced {
-            return None;
+            return self.poll_first_entry(store, view);
         }
         while let Some((id, log)) = self.next_unsent_log(store, view) {
             let cursor = self.cursor(id);
@@ -551,6 +551,22 @@ impl NeighbourExchange {
             self.sendable.remove(id);
         }
         self.poll_fetch_answer(opposite, store, view)
+    }
+
+    /// Returns the next of a newcomer's first entries, which need not wait a round trip for the
+    /// summary. The neighbour at its tail is older and has acknowledged none, so it probably wants
+    /// them all. If not, it drops them as duplicates.
+    fn poll_first_entry(&mut self, store: &MessageStore, view: &NodeView) -> Option<ProvenEntry> {
+        let (id, start) = (view.own_log, LogOffset::default());
+        let log = store
+            .get(id)
+            .filter(|log| self.part == Part::Tail && log.acked[Part::Tail] == start)?;
+        let is_for_this_side = |it: &StoredEntry| it.toward.is_none_or(|part| part == self.part);
+        let entry =
+            log.entry_at(self.sent(id)).filter(|it| it.chunk.is_some() && is_for_this_side(it))?;
+        self.changed.insert(id);
+        self.cursor(id).sent = entry.span.end;
+        Some(log.frame_of(id, entry, view))
     }
 
     /// Returns whether the receipt for an addressed chunk is still expected from this side. It is
