@@ -44,6 +44,10 @@ fn ask(node: &mut Asker, part: &str, link: u64) -> Value {
 /// Checks that each end can use its own half of a grant to reach the other.
 fn expect_shared(grants: &[Value; 2]) {
     assert!(grants[0]["id"].is_u64() && grants[0]["id"] == grants[1]["id"], "{grants:?}");
+    assert!(
+        grants[0]["addr"].is_string() && grants[0]["addr"] == grants[1]["peeraddr"],
+        "{grants:?}"
+    );
     let wires = grants.each_ref().map(|grant| Wire::udp(address(grant, "udp")));
     exchange(&mut link(wires, grants.each_ref().map(|grant| signers(grant)[0].clone())));
 }

@@ -156,9 +156,17 @@ impl BrowserPipe {
 impl Testbed {
     /// Starts a page once the other nodes have joined.
     pub(super) fn join_page(&mut self, line: AccessLine) {
+        self.join_page_with(line, |_| {});
+    }
+
+    pub(super) fn join_page_with(
+        &mut self,
+        line: AccessLine,
+        adjust: impl FnOnce(&mut NodeSettings),
+    ) {
         let node = self.nodes.len();
         self.new_browser(node);
-        self.join(line, |_| {});
+        self.join(line, adjust);
     }
 
     pub(super) fn reload(&mut self, node: usize) {

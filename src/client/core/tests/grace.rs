@@ -135,6 +135,21 @@ fn an_idle_room_uses_little_data_and_delivers_at_once_after_ten_minutes() {
     }
 }
 
+/// With checks on every link, a member would use 169 MB a day.
+#[test]
+#[ignore = "slow"]
+fn an_idle_room_without_a_grace_uses_little_data_and_keeps_its_mappings() {
+    for (size, has_direct_path, megabytes) in [(8, true, 22.0), (3, true, 20.0), (3, false, 45.0)] {
+        let mut area = room(testbed(has_direct_path), size, |_, _| {});
+        area.pass(120 * SECOND);
+        let used = daily_megabytes(&mut area, 256 * SECOND);
+        eprintln!("{size} members, direct {has_direct_path}: {used:.1} MB a day");
+        assert!(used < megabytes, "{size} members, {has_direct_path}: {used}");
+        assert!(latency(&mut area, 0, None, size - 1) < SECOND / 2);
+        assert_eq!(area.links_lost, 0);
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn the_first_send_closes_the_chain_as_quickly_as_without_a_grace() {
@@ -161,14 +176,13 @@ fn the_first_send_closes_the_chain_as_quickly_as_without_a_grace() {
 }
 
 #[test]
-fn a_member_without_a_grace_leaves_as_soon_as_ever() {
+fn a_member_without_a_grace_does_not_get_that_of_its_neighbours() {
     let mut area = room(testbed(true), 3, |node, join| {
         if node != 1 {
             join.grace = GRACE_MAX;
         }
     });
-    assert!(area.nodes.iter().all(|node| !node.links.is_dormant()));
     area.stopped.push(1);
-    area.pass(Duration::from_millis(4200));
+    area.pass(Duration::from_millis(6700));
     assert_eq!(news(&area, 0), [NodeEvent::Left(id(&area, 1))]);
 }

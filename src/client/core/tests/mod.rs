@@ -3,6 +3,7 @@
 
 #[cfg(feature = "webrtc")]
 mod browser;
+mod crashes;
 mod download;
 mod encrypted;
 mod end_to_end;
@@ -27,6 +28,7 @@ mod rare_messages;
 mod repairs;
 mod round_trips;
 mod sealed;
+mod setup;
 mod shortcuts;
 mod standby;
 mod testbed;

@@ -15,7 +15,8 @@ use turn_client_proto::types::{
     attribute::{EvenPort, RequestedAddressFamily, RequestedTransport},
     message::ALLOCATE,
     stun::{
-        message::{Message, MessageWriteVec},
+        attribute::{Nonce, Realm, Username},
+        message::{IntegrityAlgorithm, LongTermKeyCredentials, Message, MessageWriteVec},
         prelude::*,
     },
 };
@@ -28,6 +29,7 @@ use crate::{
     base::{
         clock,
         ids::{MemberId, MemberIdExt as _},
+        turn::{REALM, STREAM_NONCE},
     },
     telemetry::metrics::{Metrics, labels::RELAY_DROP_REASONS},
 };
@@ -202,6 +204,28 @@ fn a_request_can_be_retransmitted_but_not_replayed_from_elsewhere() {
     assert_eq!((code(&first.1), rig.send(a.at, &request).unwrap()), (SUCCESS, first));
     assert_eq!(code(&rig.send(tuple(OTHERS[0]), &request).unwrap().1), 438);
     assert!(rig.server.has_allocation(&a.at));
+}
+
+#[test]
+fn only_a_stream_may_skip_the_challenge_and_it_still_needs_the_password() {
+    let mut rig = TurnRig::new(RelayOptions::default());
+    let ttl = Duration::from_secs(600);
+    let [own, _] = rig.issuer.issue(1, GrantKind::Neighbours, None, ttl, rig.now);
+    for (transport, pass, expected) in [
+        (ClientTransport::Udp, &own.pass[..], 438),
+        (ClientTransport::Tcp, "wrong", 401),
+        (ClientTransport::Tcp, &own.pass[..], SUCCESS),
+    ] {
+        let mut request = Ask::Allocate.unsigned();
+        request.add_attribute(&Username::new(&own.user).unwrap()).unwrap();
+        request.add_attribute(&Realm::new(REALM).unwrap()).unwrap();
+        request.add_attribute(&Nonce::new(STREAM_NONCE).unwrap()).unwrap();
+        let key = LongTermKeyCredentials::new(own.user.clone(), pass.into(), REALM.into());
+        let key = key.make_key(IntegrityAlgorithm::Sha1);
+        request.add_message_integrity_with_key(&key, IntegrityAlgorithm::Sha1).unwrap();
+        let from = FiveTuple { transport, ..tuple(ENDS[0]) };
+        assert_eq!(code(&rig.send(from, &request.finish()).unwrap().1), expected, "{transport:?}");
+    }
 }
 
 #[test]

@@ -111,6 +111,41 @@ fn data_indication(from: SocketAddr, payload: &[u8]) -> Vec<u8> {
     message.finish()
 }
 
+/// Returns an allocation at the built-in relay, whose peer is known from the start.
+fn with_ticket(transport: RelayTransport, presign: bool) -> Bench {
+    let (user, pass, udp, tcp) = ("user".into(), "pass".into(), Vec::new(), Vec::new());
+    let ticket = RelayTicket { id: 1, udp, tcp, builtin: true, presign, user, pass };
+    let now = clock::now();
+    let mut client = Allocation::for_ticket(address(3478), transport, &ticket, now);
+    client.set_peer(address(2), now);
+    Bench { client, now }
+}
+
+#[test]
+fn only_a_stream_to_a_relay_that_allows_it_skips_the_challenge() {
+    use RelayTransport::{Tcp, Udp};
+    for (transport, presign, is_signed) in
+        [(Tcp, true, true), (Tcp, false, false), (Udp, true, false)]
+    {
+        let mut bench = with_ticket(transport, presign);
+        let request = bench.sent().unwrap();
+        let has_nonce = Message::from_bytes(&request).unwrap().has_attribute(Nonce::TYPE);
+        assert_eq!((has_nonce, bench.client.can_send()), (is_signed, is_signed), "{transport}");
+    }
+}
+
+#[test]
+fn a_channel_request_that_overtakes_the_allocation_is_repeated_once() {
+    let mut bench = with_ticket(RelayTransport::Udp, true);
+    bench.answer(ALLOCATE, |request| error(request, 401, "one"));
+    let allocate = bench.sent().unwrap();
+    bench.answer(CHANNEL_BIND, |request| error(request, 437, "one"));
+    assert_eq!((bench.sent(), bench.client.failure()), (None, None));
+    bench.receive(&sign(success(&Message::from_bytes(&allocate).unwrap()), "pass"));
+    bench.answer(CHANNEL_BIND, |request| error(request, 437, "one"));
+    bench.assert_failed("437");
+}
+
 #[test]
 fn data_follows_the_channel_request_without_waiting_for_its_response() {
     let mut bench = Bench::new(RelayTransport::Udp);

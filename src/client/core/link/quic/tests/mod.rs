@@ -79,11 +79,14 @@ fn is_authentic(end: &mut QuicTransport, packet: &[u8], now: Instant) -> bool {
 }
 
 #[test]
-fn the_handshake_takes_two_round_trips() {
+fn the_client_sends_after_one_round_trip_and_the_server_after_one_and_a_half() {
     let mut pair = unconnected(1);
     assert!(!pair.ends[CLIENT].send_message(&message(0)));
-    let took = pair.run_until(|pair| pair.ends.iter().all(QuicTransport::is_established));
-    assert!(took < ms(110), "{took:?}");
+    let took = pair.run_until(|pair| pair.ends[CLIENT].is_established());
+    assert!(took < ms(55), "{took:?}");
+    assert!(pair.ends[CLIENT].send_message(&message(0)));
+    let took = pair.run_until(|pair| pair.ends[SERVER].peek_message().is_some());
+    assert!(took < ms(30), "{took:?}");
     assert!((ms(50)..ms(55)).contains(&pair.ends[SERVER].round_trip()));
 }
 
@@ -94,7 +97,7 @@ fn a_wrong_key_gets_no_link() {
     pair.run(1000);
     assert_eq!(pair.ends[CLIENT].end(), Some(&failed("the neighbour refused this node's key")));
     assert_eq!(pair.ends[SERVER].end(), Some(&wrong));
-    assert!(!pair.ends.iter().any(QuicTransport::is_established));
+    assert!(!pair.ends[SERVER].is_established());
 
     let mut pair = TransportPair::new([key(1), key(3)], CUBIC, 1);
     pair.run(1000);
@@ -105,11 +108,11 @@ fn a_wrong_key_gets_no_link() {
 #[test]
 fn the_right_key_without_its_secret_gets_no_link() {
     let impostor = |number| key(3).claiming(key(number).public());
-    for keys in [[impostor(1), key(2)], [key(1), impostor(2)]] {
+    for (keys, honest) in [([impostor(1), key(2)], SERVER), ([key(1), impostor(2)], CLIENT)] {
         let mut pair = TransportPair::new(keys, CUBIC, 1);
         pair.run(1000);
         assert_matches!(pair.ends[CLIENT].end(), Some(TransportEnd::Failed(_)));
-        assert!(!pair.ends.iter().any(QuicTransport::is_established));
+        assert!(!pair.ends[honest].is_established());
     }
 }
 
