@@ -266,7 +266,7 @@ or through the service's relay. When a neighbour leaves or crashes, the next nod
 Direct links keep working while the service is down.
 
 With a secret file, a restarted node keeps its identity. It also keeps its position, unless its
-neighbours have closed the gap, which takes about two seconds.
+neighbours have closed the gap, which takes a fraction of a second.
 
 Links are encrypted, and messages are signed. --details shows the key of each message's sender.";
 

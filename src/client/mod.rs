@@ -42,8 +42,8 @@
 //!
 //! With [`ChainBuilder::secret_file`], a program that crashed or called [`Node::detach`] keeps its
 //! id and its key when it restarts. It keeps its position only if it returns before its neighbours
-//! have linked to each other, which takes about two seconds. Otherwise it joins at the end of the
-//! room. It is not owed the messages that were sent before it restarted.
+//! have linked to each other, which takes a fraction of a second. Otherwise it joins at the end of
+//! the room. It is not owed the messages that were sent before it restarted.
 //!
 //! # Security
 //!
