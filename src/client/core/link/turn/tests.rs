@@ -5,7 +5,9 @@ use turn_client_proto::types::{
     stun::{
         attribute::{ErrorCode, Nonce, RawAttribute, Realm},
         message::{IntegrityAlgorithm, MessageType, MessageWriteVec, Method},
-        prelude::{Attribute as _, MessageWrite as _, MessageWriteExt as _},
+        prelude::{
+            Attribute as _, AttributeStaticType as _, MessageWrite as _, MessageWriteExt as _,
+        },
     },
 };
 
