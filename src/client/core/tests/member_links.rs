@@ -158,7 +158,7 @@ fn an_idle_link_only_keeps_its_path_open_and_closes_after_a_minute() {
             if path == Direct { (0, 0) } else { (2, 2) }
         );
         let datagrams = area.direct_sends.iter().filter(|it| it.0 >= since && it.1 == head(2));
-        assert!(path == Relayed || (6..=10).contains(&datagrams.count()));
+        assert!(path == Relayed || (2..=4).contains(&datagrams.count()));
 
         // The firewalls would have closed by now.
         let end = area.now + 5 * SECOND;

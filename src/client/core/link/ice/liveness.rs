@@ -63,6 +63,7 @@ pub(super) struct Liveness {
     suspect_until: Instant,
     quiet_time: Duration,
     alive_at: Instant,
+    is_neighbour: bool,
     is_dormant: bool,
     /// Whether a dormant link has sent a heartbeat since the last sign of life.
     awaits_heartbeat: bool,
@@ -84,13 +85,14 @@ pub(super) struct Liveness {
 }
 
 impl Liveness {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(super) fn new(is_neighbour: bool, now: Instant) -> Self {
         Self {
             intervals: 0,
             due_at: now,
             suspect_until: now,
             quiet_time: QUIET_TIME,
             alive_at: now,
+            is_neighbour,
             is_dormant: false,
             awaits_heartbeat: false,
             is_roused: false,
@@ -219,6 +221,9 @@ impl Liveness {
                 // That leaves the checks at least half of the timeout.
                 self.waited = if wait > INTERVAL { 2 } else { 1 };
                 wait = INTERVAL * self.waited;
+            } else if !self.is_neighbour {
+                // Nothing depends on the link, so it may outlast a pause. QUIC repeats the ping.
+                wait = wait.max(IDLE_QUIET_TIME.saturating_sub(self.quiet_time));
             }
             self.due_at = now + wait;
             return LinkSilence::Heartbeat;

@@ -104,7 +104,7 @@ impl IceLink {
             paths: Paths::new(spec, scope, credentials, has_grace, now),
             transport: None,
             trial: None,
-            liveness: Liveness::new(now),
+            liveness: Liveness::new(spec.member().is_none(), now),
             inquest: None,
             path: None,
             reported: None,
@@ -542,8 +542,8 @@ impl IceLink {
     /// none, because it carries no data.
     pub(super) fn transmit(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let Some(transport) = &mut self.transport else { return };
-        let trial = self.trial.filter(|_| self.path.is_none()).map(|(path, _)| path);
-        let Some(path) = self.paths.selected.or(trial) else { return };
+        let unproven = || self.paths.checked_by_peer().filter(|_| self.path.is_none());
+        let Some(path) = self.paths.selected.or_else(unproven) else { return };
         if self.paths.selected.is_some() && self.measured.replace(path).is_some_and(|it| it != path)
         {
             transport.path_changed(now);

@@ -29,9 +29,10 @@ pub(crate) const PACKET_BYTES_MAX: u16 = 1232;
 /// The round-trip time that is assumed until one is measured.
 pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 
-/// BBR's first congestion window. With RFC 9002's ten packets, a first message of 20 kB would wait a
-/// round trip for its second half. Chromium's QUIC starts with 32.
-const INITIAL_WINDOW: u64 = 24 * PACKET_BYTES_MAX as u64;
+/// A new link may send this much, its handshake included, without waiting for an acknowledgement.
+/// Otherwise a first message of 20 kB would wait a round trip for its second half. A larger initial
+/// window would also raise BBR's later windows, and so the queue of a slow line.
+const FIRST_FLIGHT_BYTES: u64 = 32_000;
 
 /// The floor's window allows for this much delayed acknowledgement and jitter. It is based on the
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
@@ -73,11 +74,7 @@ pub enum Congestion {
 impl Congestion {
     fn build(self, now: Instant) -> Box<dyn Controller> {
         match self {
-            Self::Bbr => {
-                let mut config = Bbr3Config::default();
-                config.initial_window(INITIAL_WINDOW);
-                Arc::new(config).build(now, PACKET_BYTES_MAX)
-            }
+            Self::Bbr => Arc::new(Bbr3Config::default()).build(now, PACKET_BYTES_MAX),
             Self::Cubic => Arc::new(CubicConfig::default()).build(now, PACKET_BYTES_MAX),
         }
     }
@@ -110,6 +107,8 @@ struct ControllerState {
     loss_share: f64,
     next_packet: u64,
     in_flight: u64,
+    /// The bytes that remain of [`FIRST_FLIGHT_BYTES`].
+    first_flight: u64,
     /// Packets below this number were sent on an earlier path, and `inner` does not know them.
     first_packet: u64,
     /// Their bytes in flight. These extend the window, so that they do not block the new path.
@@ -152,7 +151,8 @@ impl ControllerState {
     /// Returns the window on the current path.
     fn window(&self) -> u64 {
         let overtaking = if self.overtaking.is_granted() { self.needed_window() } else { 0 };
-        self.inner.window().max(self.floor_window()).max(self.light_window()).max(overtaking)
+        let exempt = overtaking.max(if self.first_flight > 0 { FIRST_FLIGHT_BYTES } else { 0 });
+        self.inner.window().max(self.floor_window()).max(self.light_window()).max(exempt)
     }
 
     /// Returns whether only the floor admits the next packet. The algorithm's rate does not apply
@@ -251,6 +251,7 @@ impl SharedController {
             loss_share: 0.0,
             next_packet: 0,
             in_flight: 0,
+            first_flight: FIRST_FLIGHT_BYTES,
             first_packet: 0,
             earlier_in_flight: 0,
             is_paced: true,
@@ -347,6 +348,7 @@ impl Controller for SharedController {
             state.awaited_since = now;
         }
         state.in_flight += u64::from(bytes);
+        state.first_flight = state.first_flight.saturating_sub(bytes.into());
         state.arrears -= f64::from(bytes);
         state.late_bytes -= f64::from(bytes);
         state.light.handle_sent(bytes.into());

@@ -14,8 +14,8 @@ use std::time::Duration;
 /// The rate in bytes per second that the minimum window carries: about half a Mbit/s.
 const LIGHT_RATE: f64 = 64_000.0;
 
-/// A link that sends this much without running out of data has a transfer. It is the burst that
-/// RFC 9002, 7.7 allows.
+/// A link that sends this much without running out of data has a transfer. It equals QUIC's initial
+/// window, which is the burst that RFC 9002, 7.7 allows.
 const BURST_BYTES: u64 = 12_000;
 
 /// Overtaking packets may take one in this many of the bytes that the path delivers.
