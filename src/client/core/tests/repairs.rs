@@ -139,12 +139,12 @@ fn without_the_service_links_stay_and_a_gap_is_closed_when_it_is_back() {
 
 #[test]
 fn a_program_that_starts_again_with_its_secret_takes_its_place_unless_the_gap_has_closed() {
-    for (millis, order) in [(50, [0, 1, 5, 3, 4]), (500, [0, 1, 3, 4, 5])] {
-        let mut area = five(5, 2);
+    for (millis, order) in [(0, [0, 1, 5, 3, 4]), (1000, [0, 1, 3, 4, 5])] {
+        let mut area = five(5, 0);
         area.kill(2);
         area.pass(Duration::from_millis(millis));
         area.add_node(|settings| settings.join.credentials.secret = format!("{:022}", 2));
-        let time = area.wait_until("it is in the chain", |area| area.is_chain(&order));
-        assert!(time <= Duration::from_secs(2), "{time:?} after {millis} ms");
+        area.pass_until(area.now + Duration::from_secs(2), |area| area.is_chain(&order));
+        assert!(area.is_chain(&order), "after {millis} ms");
     }
 }

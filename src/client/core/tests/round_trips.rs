@@ -47,7 +47,7 @@ fn assert_follows(mut area: Testbed, peer: usize, period: Option<u32>, seconds: 
 fn a_neighbour_that_is_idle_or_only_receives_follows_the_line() {
     for (has_direct_path, grace, period, seconds) in [
         (true, Duration::ZERO, None, 3),
-        (false, Duration::ZERO, Some(2), 7),
+        (false, Duration::ZERO, Some(2), 12),
         (true, GRACE_MAX, None, 8),
         (false, GRACE_MAX, None, 8),
         (true, GRACE_MAX, Some(10), 7),

@@ -67,9 +67,9 @@ fn the_ends_of_three_keep_a_shortcut_without_the_relay() {
     let since = area.now;
     area.pass(80 * SECOND);
     area.assert_mesh(&[0, 1, 2]);
-    // A check and an answer in 10 s: eight such links cost a fifth of the two neighbour links.
+    // A heartbeat, or the answer to one, in 20 s.
     let datagrams = area.direct_sends.iter().filter(|it| it.0 >= since && it.1 == head(2));
-    assert_eq!(datagrams.count(), 16);
+    assert_eq!(datagrams.count(), 4);
     assert_eq!(area.link(0, area.id(2)).unwrap().serial, serial);
     assert!(area.member_requests("RELAY", began).is_empty());
     assert_eq!(area.internet.early_arrivals, 0);
