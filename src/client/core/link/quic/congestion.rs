@@ -32,7 +32,7 @@ pub(super) const INITIAL_ROUND_TRIP: Duration = Duration::from_millis(50);
 /// A new link may send this much, its handshake included, without waiting for an acknowledgement.
 /// Otherwise a first message of 20 kB would wait a round trip for its second half. A larger initial
 /// window would also raise BBR's later windows, and so the queue of a slow line.
-const FIRST_FLIGHT_BYTES: u64 = 32_000;
+const FIRST_FLIGHT_BYTES: u64 = 30_000;
 
 /// The floor's window allows for this much delayed acknowledgement and jitter. It is based on the
 /// minimum round-trip time, so that it does not grow with a queue that it has caused.
