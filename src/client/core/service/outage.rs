@@ -25,7 +25,7 @@ impl ServiceClient {
         self.direct_silence_at = Some(self.now);
     }
 
-    /// Returns whether a direct link has just fallen silent, which no failure of an instance causes.
+    /// Returns whether a direct link has just fallen silent, which no failed instance causes.
     pub(super) fn has_direct_silence(&self) -> bool {
         self.direct_silence_at.is_some_and(|at| self.now < at + SAME_FAULT_WITHIN)
     }

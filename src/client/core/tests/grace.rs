@@ -139,7 +139,7 @@ fn an_idle_room_uses_little_data_and_delivers_at_once_after_ten_minutes() {
 #[test]
 #[ignore = "slow"]
 fn an_idle_room_without_a_grace_uses_little_data_and_keeps_its_mappings() {
-    for (size, has_direct_path, megabytes) in [(8, true, 22.0), (3, true, 20.0), (3, false, 45.0)] {
+    for (size, has_direct_path, megabytes) in [(8, true, 22.0), (3, true, 20.0), (3, false, 35.0)] {
         let mut area = room(testbed(has_direct_path), size, |_, _| {});
         area.pass(120 * SECOND);
         let used = daily_megabytes(&mut area, 256 * SECOND);

@@ -39,7 +39,7 @@ impl Inquest {
         Self { fresh_from: now + round_trip * 3 / 4, interval, pings: 0, due_at: now }
     }
 
-    /// Returns whether a sign of life at this time shows that the neighbour has outlived its session.
+    /// Returns whether a sign of life now shows that the neighbour has outlived its session.
     pub(super) fn is_answered_at(&self, now: Instant) -> bool {
         self.fresh_from <= now
     }

@@ -104,8 +104,8 @@ impl Allocation {
         Self::idle(server, transport, TurnCredentials::new(user, pass), now).started(now)
     }
 
-    /// The same with the shortcuts that a ticket's relay allows. The built-in relay handles requests
-    /// in their order, but an external server may authenticate each in the background.
+    /// The same with the shortcuts that a ticket's relay allows. The built-in relay handles
+    /// requests in their order, but an external server may authenticate each in the background.
     pub(crate) fn for_ticket(
         server: SocketAddr,
         transport: RelayTransport,
