@@ -253,8 +253,9 @@ impl IceLink {
         self.path
     }
 
+    /// Returns whether the link may end soon, because its peer has yet to answer.
     pub(crate) fn is_silent(&self) -> bool {
-        self.liveness.is_counting()
+        self.liveness.is_counting() || self.inquest.is_some()
     }
 
     pub(crate) fn peer_has_grace(&self) -> bool {
