@@ -355,6 +355,7 @@ impl Core {
             }
             ServiceEvent::InstanceAlive => self.links.handle_instance_alive(),
             ServiceEvent::Suspect { part } => self.links.suspect(part.into()),
+            ServiceEvent::SessionClosed { part } => self.links.handle_closed_session(part.into()),
             ServiceEvent::FailureNearby => self.links.rouse_neighbour_links(),
             ServiceEvent::Withdrawn { part, is_member } => {
                 self.links.withdraw(part.into(), is_member);
@@ -425,7 +426,9 @@ impl Core {
             | LinkEvent::Unreachable { id: Member(_), .. }
             | LinkEvent::Closed { id: Member(_), .. }
             | LinkEvent::Abandoned { id: Member(_) } => {}
-            LinkEvent::RelaySilent => self.service.check_session(),
+            LinkEvent::Silent { path, was_dormant } => {
+                self.service.handle_link_silent(path, was_dormant)
+            }
             LinkEvent::Closed { id: Neighbour(part), end } => {
                 self.service.handle_link_closed(part);
                 self.messaging.handle_link_lost(part, end.last_ack);

@@ -133,6 +133,10 @@ pub(super) enum ServiceEvent {
     Suspect {
         part: Part,
     },
+    /// The neighbour's session has closed, so it has probably crashed.
+    SessionClosed {
+        part: Part,
+    },
     /// Another link of the chain has failed, so a failure may also have reached a neighbour.
     FailureNearby,
     /// The service has ended a link that is not up. `is_member` if the peer stays in the chain.
@@ -217,6 +221,8 @@ pub(super) struct ServiceClient {
     failover: Failover,
     /// Until then, a node without a link presumes that its own network is down.
     isolated_until: Option<Instant>,
+    /// When a direct link last fell silent.
+    direct_silence_at: Option<Instant>,
     session: ClientSession,
     identity: SessionIdentity,
     members: MemberTracker,
@@ -247,6 +253,7 @@ impl ServiceClient {
             connections: 0,
             failover: Failover::default(),
             isolated_until: None,
+            direct_silence_at: None,
             session: ClientSession::new(settings.credentials, settings.seq, now),
             identity: SessionIdentity::new(keys, has_direct_links, settings.grace, now),
             members: MemberTracker::new(

@@ -2,6 +2,7 @@
 //! the table; `proto-docs/protocol/encrypted-links.md` has the protocol.
 //!
 //! - [`state`]: one link, and [`liveness`] its failure detector.
+//! - [`inquest`]: the quicker detector for a neighbour whose session has closed.
 //! - [`path`]: chooses among the [`direct`] paths and the [`relays`], each of which is a [`route`].
 //! - [`pipe`]: the direct path of a web page, and `native_pipe` a native node's end of that path.
 //! - [`checks`]: the connectivity checks on a path, and [`pace`] how often they repeat.
@@ -14,6 +15,7 @@
 mod checks;
 mod direct;
 mod dormancy;
+mod inquest;
 mod liveness;
 mod meter;
 #[cfg(feature = "webrtc")]
@@ -56,7 +58,7 @@ use crate::{
     },
     client::{
         core::{action::SocketId, channel::LinkId, network::NetworkView, random::random_bytes},
-        event::{LinkInfo, LinkPath, Loss, PeerInfo},
+        event::{LinkInfo, Loss, PeerInfo},
     },
     wire::{description::LinkDescription, relay::RelayOffer},
 };
@@ -101,8 +103,7 @@ impl Links {
         let Some(local) = local_network(network, spec.socket, &self.excluded) else {
             return self.abandon(spec.id);
         };
-        let mut link = IceLink::new(spec, peer, local, credentials, self.now);
-        link.paths.has_grace = self.has_grace;
+        let mut link = IceLink::new(spec, peer, local, credentials, self.has_grace, self.now);
         if spec.member().is_none() {
             link.liveness.expect_descriptions(
                 self.unheard[spec.socket].take().is_some_and(|key| key == link.peer.key),
@@ -110,6 +111,10 @@ impl Links {
         }
         if network.page.is_some() {
             link.paths.pipe.seed((self.rng)() as u32);
+            if spec.member().is_none() {
+                let paths = &mut link.paths;
+                paths.relays.dial_early((self.rng)() as u64, &paths.scope, &mut self.actions);
+            }
         }
         self.insert(spec, Box::new(link));
     }
@@ -146,6 +151,7 @@ impl Links {
         debug!(public = ?remote.public, hosts = ?remote.hosts, "the peer's candidates");
         if let Some(link) = self.table.ice(id) {
             link.liveness.mark_heard();
+            link.liveness.peer_has_grace = remote.grace;
             link.readings.receive(remote.uptime, self.now);
             link.rouse(self.now);
             link.paths.handle_description(remote, vicinity, (self.rng)(), self.now);
@@ -190,16 +196,15 @@ impl Links {
             // Before WELCOME, the offer is not from the instance that the link knows.
             scope: AddressScope::new(LocalNetwork { instance, ..local }, peer),
             is_welcomed: network.is_welcomed,
-            is_link_up: link.path.is_some(),
         };
         paths.has_news |= paths.relays.handle_offer(offer, random, &context, now);
     }
 
     fn start_transport(&mut self, id: LinkId) {
-        let Some(link) = self.table.ice(id).filter(|link| link.transport.is_none()) else { return };
+        let Some(link) = self.table.ice(id) else { return };
         let is_client = link.paths.role == LinkRole::Initiator;
-        if let Some(remote) = &link.paths.remote
-            && (!is_client || link.paths.selected.is_some())
+        if link.poll_handshake(self.now)
+            && let Some(remote) = &link.paths.remote
         {
             debug!(is_client, "starting QUIC");
             let own = &self.identity;
@@ -255,8 +260,13 @@ impl Links {
         let mut load = if link.has_dormant_input() { link.poll_data(now) } else { DataLoad::None };
         let silence = link.poll_silence(self.uptime, now);
         let is_neighbour = matches!(id, LinkId::Neighbour(_));
-        if is_neighbour && silence == LinkSilence::Begun && link.path == Some(LinkPath::Relayed) {
-            self.events.push_back(LinkEvent::RelaySilent);
+        if let Some(path) = link.path.filter(|_| is_neighbour && silence == LinkSilence::Begun) {
+            let was_dormant = link.is_dormant();
+            self.events.push_back(LinkEvent::Silent { path, was_dormant });
+            // If this node is offline, its other link must find out as soon.
+            if was_dormant {
+                load = load.max(DataLoad::Light);
+            }
         }
         let earlier_actions = self.actions.len();
         link.transmit(now, &mut self.actions);

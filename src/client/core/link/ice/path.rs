@@ -14,6 +14,7 @@ use super::{
     pipe::PipeSlot,
     relays::Relays,
     retry::{BACKOFF, DirectRetries},
+    route::TicketSource,
     scope::{AddressScope, LocalNetwork},
     timing::RoundTrips,
 };
@@ -67,7 +68,7 @@ pub(super) struct Paths {
     /// The relayed addresses in the last description.
     described: Vec<RelayedCandidate>,
     /// Whether this end has a grace.
-    pub(super) has_grace: bool,
+    has_grace: bool,
     pub(super) pace: CheckPace,
     /// When the pace last became idle, and when active again.
     idled_at: Option<Instant>,
@@ -75,7 +76,13 @@ pub(super) struct Paths {
 }
 
 impl Paths {
-    pub(super) fn new(spec: LinkSpec, scope: AddressScope, local: IceCreds, now: Instant) -> Self {
+    pub(super) fn new(
+        spec: LinkSpec,
+        scope: AddressScope,
+        local: IceCreds,
+        has_grace: bool,
+        now: Instant,
+    ) -> Self {
         Self {
             relays: Relays::new(spec, &scope, now),
             socket: spec.socket,
@@ -93,7 +100,7 @@ impl Paths {
             direct_since: None,
             has_news: true,
             described: Vec::new(),
-            has_grace: false,
+            has_grace,
             pace: CheckPace::Active,
             idled_at: None,
             woken_at: None,
@@ -113,9 +120,14 @@ impl Paths {
         }
     }
 
-    /// Returns whether both ends have a grace.
-    pub(super) fn allows_dormancy(&self) -> bool {
+    /// Returns whether both ends have a grace, as devices on a metered line do.
+    pub(super) fn saves_data(&self) -> bool {
         self.has_grace && self.remote.as_ref().is_some_and(|remote| remote.grace)
+    }
+
+    /// A round of direct checks costs kilobytes, so a link that saves data waits until it is used.
+    fn defers_rounds(&self) -> bool {
+        self.pace == CheckPace::Dormant && self.saves_data()
     }
 
     /// A link stays dormant only while heartbeats are answered on its selected path, so they stand
@@ -237,8 +249,7 @@ impl Paths {
         let times = self.round_trips();
         let is_relayed = matches!(self.selected, Some(SelectedPath::Relayed(_)));
         self.renew_dormant_consent(now);
-        // A round costs kilobytes, so it waits until the link is used again.
-        if self.pace != CheckPace::Dormant
+        if !self.defers_rounds()
             && self.retries.poll(is_relayed, times.to_peer(8, BACKOFF.first), now)
         {
             self.restart_direct();
@@ -290,13 +301,25 @@ impl Paths {
     fn answered(&self) -> impl Iterator<Item = (SelectedPath, Instant, u8)> {
         let nominated = self.direct.checks.as_ref().and_then(Checks::nominated);
         let direct = self.direct.checks.iter().flat_map(Checks::answered).map(move |(to, at)| {
-            (SelectedPath::Direct(to), at, if nominated == Some(to) { 3 } else { 2 })
+            (SelectedPath::Direct(to), at, if nominated == Some(to) { 4 } else { 3 })
         });
-        let relayed = self.relays.routes.iter().filter_map(|route| {
-            let rank = u8::from(!route.is_retired());
+        // Both ends must prefer the same relay, or the link could never be dormant.
+        let initiator = match self.role {
+            LinkRole::Initiator => TicketSource::Own,
+            LinkRole::Responder => TicketSource::Peer,
+        };
+        let relayed = self.relays.routes.iter().filter_map(move |route| {
+            let rank = u8::from(!route.is_retired()) + u8::from(route.sources.contains(&initiator));
             Some((SelectedPath::Relayed(route.ticket.id), route.answered_at()?, rank))
         });
         direct.chain(relayed)
+    }
+
+    /// Returns a path on which an authentic check from the neighbour has arrived.
+    pub(super) fn checked_by_peer(&self) -> Option<SelectedPath> {
+        let direct = self.direct.checks.as_ref().and_then(Checks::checked_from);
+        let route = self.relays.routes.iter().find(|route| route.is_checked());
+        direct.map(SelectedPath::Direct).or(route.map(|it| SelectedPath::Relayed(it.ticket.id)))
     }
 
     /// Returns whether the selected path has answered its latest checks.
@@ -308,15 +331,16 @@ impl Paths {
         self.direct_since.is_some()
     }
 
-    /// Sends a batch of QUIC packets on the selected path.
+    /// Sends a batch of QUIC packets.
     pub(super) fn send(
         &mut self,
+        path: SelectedPath,
         (bytes, segment_size): (Vec<u8>, usize),
         now: Instant,
         actions: &mut Vec<Action>,
     ) {
-        match self.selected {
-            Some(SelectedPath::Direct(to)) => {
+        match path {
+            SelectedPath::Direct(to) => {
                 actions.push(Action::TransmitBatch {
                     socket: self.socket,
                     to,
@@ -326,18 +350,17 @@ impl Paths {
                 #[cfg(feature = "webrtc")]
                 self.native_pipes.divert(actions, now);
             }
-            Some(SelectedPath::Relayed(id)) => {
+            SelectedPath::Relayed(id) => {
                 let route = self.relays.routes.iter_mut().find(|it| it.ticket.id == id);
                 let Some(route) = route else { return };
                 bytes.chunks(segment_size).for_each(|packet| route.send(packet, now));
                 route.flush(now, actions);
             }
-            None => {}
         }
     }
 
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
-        let retry = self.retries.poll_timeout().filter(|_| self.pace != CheckPace::Dormant);
+        let retry = self.retries.poll_timeout().filter(|_| !self.defers_rounds());
         let direct = self.direct.deadlines().into_iter().chain([retry]);
         #[cfg(feature = "webrtc")]
         let direct = direct.chain(self.native_pipes.deadlines());

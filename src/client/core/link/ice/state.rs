@@ -8,6 +8,7 @@ use is::{IceCreds, stun::StunMessage};
 use super::{
     checks::{CheckOutcome, is_stun},
     dormancy::{DataLoad, Dormancy},
+    inquest::{Inquest, InquestStep},
     liveness::{LinkSilence, LinkStage, Liveness},
     meter::RoundTripMedian,
     pace::CheckPace,
@@ -54,10 +55,13 @@ const SEGMENTS_MAX: usize = 48;
 pub(crate) struct IceLink {
     pub(crate) peer: Arc<PeerInfo>,
     pub(super) paths: Paths,
-    /// The responder listens once it has the neighbour's key; the initiator connects once a path
-    /// works.
+    /// The responder listens once it has the neighbour's key; the initiator connects once a check
+    /// has passed in either direction.
     pub(crate) transport: Option<QuicTransport>,
+    /// The path on which the initiator has begun its handshake while none was selected, and when.
+    trial: Option<(SelectedPath, Instant)>,
     pub(super) liveness: Liveness,
+    inquest: Option<Inquest>,
     /// The path that the application was told; `None` until the link is up.
     pub(super) path: Option<LinkPath>,
     /// The path that the service was told.
@@ -91,14 +95,17 @@ impl IceLink {
         peer: Arc<PeerInfo>,
         local: LocalNetwork,
         credentials: IceCreds,
+        has_grace: bool,
         now: Instant,
     ) -> Self {
         let scope = AddressScope::new(local, peer.socket);
         Self {
             peer,
-            paths: Paths::new(spec, scope, credentials, now),
+            paths: Paths::new(spec, scope, credentials, has_grace, now),
             transport: None,
-            liveness: Liveness::new(now),
+            trial: None,
+            liveness: Liveness::new(spec.member().is_none(), now),
+            inquest: None,
             path: None,
             reported: None,
             measured: None,
@@ -107,7 +114,7 @@ impl IceLink {
             resend_at: None,
             resends: 0,
             active_until: spec.member().map(|_| now),
-            dormancy: Dormancy::new(spec, now),
+            dormancy: Dormancy::new(spec, has_grace, now),
             peer_path: None,
             has_input: false,
             heard_at: None,
@@ -140,8 +147,8 @@ impl IceLink {
     }
 
     /// Returns whether both ends have a grace.
-    pub(crate) fn allows_dormancy(&self) -> bool {
-        self.paths.allows_dormancy()
+    pub(crate) fn saves_data(&self) -> bool {
+        self.paths.saves_data()
     }
 
     /// Returns whether the link is dormant, and has a check or a heartbeat to send now.
@@ -150,11 +157,11 @@ impl IceLink {
             && (self.due_pace(now) != CheckPace::Dormant || self.liveness.poll_timeout() <= now)
     }
 
-    /// Returns the data that a link of a node with a grace has carried since the last call, and
-    /// watches the peer if there was any.
+    /// Returns the data that the link has carried since the last call, and watches the peer if
+    /// there was any.
     pub(super) fn poll_data(&mut self, now: Instant) -> DataLoad {
-        let transport = self.transport.as_mut().filter(|_| self.paths.has_grace);
-        let Some(frames) = transport.map(QuicTransport::data_frames) else { return DataLoad::None };
+        let Some(transport) = &mut self.transport else { return DataLoad::None };
+        let frames = transport.data_frames();
         let load = self.dormancy.count_data(frames, self.path == Some(LinkPath::Relayed), now);
         if load != DataLoad::None {
             self.liveness.watch(self.dormancy.note_message(now), now);
@@ -198,8 +205,7 @@ impl IceLink {
 
     /// Heartbeats keep a path open through both NATs only if both ends send on that path.
     fn may_be_dormant(&self, now: Instant) -> bool {
-        self.paths.allows_dormancy()
-            && self.dormancy.is_due(now)
+        self.dormancy.is_due(now)
             && self.paths.selected == self.peer_path
             && (self.is_dormant() || self.paths.is_working(now))
     }
@@ -222,7 +228,7 @@ impl IceLink {
 
     /// Returns when the link was last seen in use. Heartbeats do not count.
     pub(crate) fn used_at(&self) -> Option<Instant> {
-        if self.paths.allows_dormancy() { self.dormancy.data_at } else { self.heard_at }
+        self.dormancy.data_at
     }
 
     /// Lets a member link ask for a relay. Does nothing before the peer's first description.
@@ -247,8 +253,9 @@ impl IceLink {
         self.path
     }
 
+    /// Returns whether the link may end soon, because its peer has yet to answer.
     pub(crate) fn is_silent(&self) -> bool {
-        self.liveness.is_counting()
+        self.liveness.is_counting() || self.inquest.is_some()
     }
 
     pub(crate) fn peer_has_grace(&self) -> bool {
@@ -273,6 +280,16 @@ impl IceLink {
         self.liveness.suspect(now);
     }
 
+    /// Gives the neighbour a few round trips to show that it has outlived its session.
+    pub(crate) fn handle_closed_session(&mut self, now: Instant) {
+        self.suspect(now);
+        if let Some(transport) = self.path.and(self.transport.as_ref()) {
+            // Only QUIC's estimate includes a queue that has just built up.
+            let round_trip = self.meter.get().max(transport.round_trip());
+            self.inquest.get_or_insert(Inquest::new(round_trip, now));
+        }
+    }
+
     /// The session's instance answers, so its relay is not the reason for a silence. That says
     /// nothing about a link that another instance or an external server relays.
     pub(crate) fn blame_peer(&mut self) {
@@ -289,6 +306,7 @@ impl IceLink {
         self.rouse(now);
         self.paths.has_news = true;
         if is_new {
+            self.inquest = None;
             self.reported = None;
             self.paths.relays.handle_new_number(now);
             self.mark_alive(now);
@@ -305,6 +323,7 @@ impl IceLink {
 
     /// A link that does not come up must time out even if the neighbour answers.
     fn mark_alive(&mut self, now: Instant) {
+        self.inquest.take_if(|it| it.is_answered_at(now));
         // An idle link outlives a break, which QUIC takes for congestion.
         if let Some(transport) = &mut self.transport
             && self.heard_at.is_some_and(|at| at + ACTIVE_FOR <= now)
@@ -398,10 +417,7 @@ impl IceLink {
     }
 
     pub(crate) fn handle_relay_closed(&mut self, channel: u64, why: &str) {
-        for route in self.paths.relays.routes.iter_mut().filter(|it| it.has_channel(channel)) {
-            route.handle_closed(why);
-            self.has_input = true;
-        }
+        self.has_input |= self.paths.relays.handle_closed(channel, why);
     }
 
     pub(crate) fn handle_pipe_event(&mut self, id: PipeId, event: &PipeEvent<'_>, now: Instant) {
@@ -415,6 +431,25 @@ impl IceLink {
             }
             PipeEvent::Received(bytes) => _ = self.handle_datagram(id.address(), bytes, now),
         }
+    }
+
+    /// Returns whether to start a new transport now.
+    ///
+    /// A check from the neighbour arrives half a round trip before the answer to this end's own, or
+    /// more, so the initiator tries that path at once. If the trial was misled or slow, QUIC has
+    /// backed off by the time that a path is selected, so the handshake begins anew.
+    pub(super) fn poll_handshake(&mut self, now: Instant) -> bool {
+        if self.paths.role == LinkRole::Responder {
+            return self.transport.is_none();
+        }
+        let Some(selected) = self.paths.selected else {
+            let path = self.paths.checked_by_peer().filter(|_| self.transport.is_none());
+            self.trial = path.map(|path| (path, now)).or(self.trial);
+            return path.is_some();
+        };
+        let trial = self.trial.take();
+        let has_failed = trial.is_some_and(|(path, at)| path != selected || at + BACKOFF_MAX < now);
+        self.transport.as_ref().is_none_or(|it| has_failed && !it.is_established())
     }
 
     /// Returns whether the link has come up, or has moved to another kind of path.
@@ -480,10 +515,11 @@ impl IceLink {
         if takes_reading && self.readings.poll_due(is_heartbeat, now) {
             transport.send_clock(uptime, now);
         }
-        if silence != LinkSilence::Brief {
+        let step = self.inquest.as_mut().and_then(|it| it.poll(now));
+        if silence != LinkSilence::Brief || step == Some(InquestStep::Ping) {
             transport.ping();
         }
-        silence
+        if step == Some(InquestStep::Dead) { LinkSilence::Expired } else { silence }
     }
 
     fn advance_liveness(&mut self, now: Instant) -> LinkSilence {
@@ -503,16 +539,18 @@ impl IceLink {
         self.liveness.handle_timeout(stage, self.meter.get(), now)
     }
 
-    /// Sends the transport's packets, if a path has the neighbour's consent.
+    /// Sends the transport's packets, if a path has the neighbour's consent. The handshake needs
+    /// none, because it carries no data.
     pub(super) fn transmit(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let (Some(transport), Some(path)) = (&mut self.transport, self.paths.selected) else {
-            return;
-        };
-        if self.measured.replace(path).is_some_and(|measured| measured != path) {
+        let Some(transport) = &mut self.transport else { return };
+        let unproven = || self.paths.checked_by_peer().filter(|_| self.path.is_none());
+        let Some(path) = self.paths.selected.or_else(unproven) else { return };
+        if self.paths.selected.is_some() && self.measured.replace(path).is_some_and(|it| it != path)
+        {
             transport.path_changed(now);
         }
         while let Some(batch) = transport.poll_transmit(now, SEGMENTS_MAX) {
-            self.paths.send(batch, now, actions);
+            self.paths.send(path, batch, now, actions);
         }
     }
 
@@ -583,7 +621,8 @@ impl IceLink {
     /// Returns the first deadline, of all or of those `after` a time.
     pub(crate) fn poll_timeout(&self, after: Option<Instant>) -> Option<Instant> {
         let transport = self.transport.as_ref().and_then(QuicTransport::poll_timeout);
-        let own = [Some(self.liveness.poll_timeout()), self.resend_at, transport];
+        let inquest = self.inquest.as_ref().map(Inquest::poll_timeout);
+        let own = [Some(self.liveness.poll_timeout()), inquest, self.resend_at, transport];
         self.paths.deadlines().chain(own).filter(|at| *at > after).min()?
     }
 }
