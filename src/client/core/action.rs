@@ -20,7 +20,7 @@ use crate::{
 pub(crate) enum Action {
     /// Connect to any instance behind `to`, preferring addresses that were not `tried`. Send
     /// `request` in one write, and report `Input::Connected`, `Input::Received` and
-    /// `Input::Disconnected`.
+    /// `Input::Disconnected`. If `request` is empty, [`Self::Write`] brings the first request.
     Connect {
         connection: ConnectionId,
         to: Vec<HostPort>,

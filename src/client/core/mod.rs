@@ -122,7 +122,7 @@ impl Core {
                 now,
                 Arc::clone(&rng),
             ),
-            service: ServiceClient::new(settings.join, now, rng),
+            service: ServiceClient::new(settings.join, now, rng).with_parcels(),
             shutdown: ShutdownState::Running,
             unreachable: Sides::default(),
             now,
@@ -213,6 +213,7 @@ impl Core {
             // 6. Messaging draws the consequences of steps 4 and 5, and asks what it cannot tell.
             self.step_messaging(StepInput::TurnEnded);
             self.send_question();
+            self.send_parcels();
         }
         // 7. A closing node proceeds as far as the steps above allow.
         self.drive_shutdown();
@@ -273,6 +274,15 @@ impl Core {
             && let Some(members) = self.messaging.poll_key_request()
         {
             self.service.ask_keys(&members);
+        }
+    }
+
+    /// Parcels come last in a turn, so that no other request waits behind them.
+    fn send_parcels(&mut self) {
+        if self.service.takes_parcels() {
+            for (member, sealed) in self.messaging.take_parcels() {
+                self.service.send_parcel(member, &sealed);
+            }
         }
     }
 
@@ -342,6 +352,10 @@ impl Core {
             ServiceEvent::Introduced { part, peer } => {
                 self.links.open(neighbour_link(part), peer, &self.service.network());
             }
+            ServiceEvent::NeighbourKey { part, member, key } => {
+                self.messaging.handle_neighbour_key(part, member, key);
+            }
+            ServiceEvent::Parcel(sealed) => self.step_messaging(StepInput::Parcel(sealed)),
             ServiceEvent::Renewed { part, is_new } => self.links.reintroduce(part.into(), is_new),
             ServiceEvent::Unusable { part, peer } => {
                 let cause = "it is a plain JSON client; `EMNetChain cluster upgrade` separates \

@@ -97,38 +97,16 @@ impl fmt::Display for RaceFailure {
 
 impl std::error::Error for RaceFailure {}
 
-/// A TCP handshake, which may begin before its request is known. Dropping it ends it.
-pub(super) struct PendingDial {
-    destination: Destination,
-    task: JoinSet<io::Result<Dialled>>,
-}
-
-impl PendingDial {
-    pub(super) fn start(destination: Destination) -> Self {
-        let (mut task, own) = (JoinSet::new(), destination.clone());
-        task.spawn(
-            async move { Box::pin(own.connect()).await.inspect(|_| own.handshakes.clear()) },
-        );
-        Self { destination, task }
-    }
-
-    pub(super) fn is_for(&self, wanted: &Destination) -> bool {
-        let Destination { to, tried, skipped, is_v4, secret, .. } = &self.destination;
-        (to, tried, skipped) == (&wanted.to, &wanted.tried, &wanted.skipped)
-            && (*is_v4, *secret) == (wanted.is_v4, wanted.secret)
-    }
-}
-
 /// Connects, sends `request`, and reports incoming messages until the connection ends.
 pub(super) async fn run_connection(
-    PendingDial { destination, mut task }: PendingDial,
+    destination: Destination,
     connection: ConnectionId,
     request: String,
     requests: mpsc::Receiver<String>,
     reports: mpsc::Sender<Input<'static>>,
 ) {
-    let dialled = task.join_next().await.expect("it has one task");
-    let why = match dialled.unwrap_or_else(|error| Err(error.into())) {
+    let dialled = Box::pin(destination.connect()).await;
+    let why = match dialled.inspect(|_| destination.handshakes.clear()) {
         Ok(Dialled { stream, at, host, name, alternatives, handshake }) => {
             // Sending only fails if the node has stopped, which also aborts this task.
             let connected = Input::Connected { connection, at, name, alternatives, handshake };

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    dial::{self, Destination, Dialled, PendingDial},
+    dial::{self, Destination, Dialled},
     resolver::Resolver,
     task::REQUESTS_MAX,
 };
@@ -186,8 +186,7 @@ impl LinklessNodes {
             yield_now().await;
             drop(turn);
             let Some(upgrade) = upgrade else {
-                let dial = PendingDial::start(to);
-                return dial::run_connection(dial, connection, request, queue, reports).await;
+                return dial::run_connection(to, connection, request, queue, reports).await;
             };
             let why = match dial_upgraded(to, upgrade, connection).await {
                 Ok((stream, connected)) => {

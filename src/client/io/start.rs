@@ -93,7 +93,7 @@ impl ChainBuilder {
         }
         let handshakes = SlowHandshakes::default();
         let task = NodeTask { driver, service, tls, proxy, tail, head, resolver, handshakes };
-        tokio::spawn(task.run(has_token));
+        tokio::spawn(task.run());
         Ok((sender, close))
     }
 

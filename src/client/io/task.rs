@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    dial::{self, Destination, PendingDial},
+    dial::{self, Destination},
     handshakes::SlowHandshakes,
     interfaces,
     proxy::HttpProxy,
@@ -95,15 +95,13 @@ struct NodeOperations {
     relay_reporter: mpsc::Sender<RelayReport>,
     relays: BTreeMap<u64, RelayChannel>,
     discovery: Option<AbortOnDrop>,
-    /// The first connection, which opens while STUN finds the addresses for its request.
-    early_dial: Option<PendingDial>,
 }
 
 impl NodeTask {
     /// Runs the node until the application has left, or the service refuses it.
-    pub(super) async fn run(mut self, joins_with_token: bool) {
+    pub(super) async fn run(mut self) {
         let outcome = {
-            let mut serving = pin!(self.serve(joins_with_token));
+            let mut serving = pin!(self.serve());
             poll_fn(|context| {
                 let poll = AssertUnwindSafe(|| serving.as_mut().poll(context));
                 catch_unwind(poll).map_or_else(|panic| Poll::Ready(Err(panic)), |it| it.map(Ok))
@@ -130,7 +128,7 @@ impl NodeTask {
         driver.events.emit(NodeEvent::Refused(trouble));
     }
 
-    async fn serve(&mut self, joins_with_token: bool) {
+    async fn serve(&mut self) {
         // The tests of each language need a crash. Optimised builds have no way to cause one.
         debug_assert!(self.service.name != "emnetchain-test-crash", "a planted crash");
         let (reporter, mut reports) = mpsc::channel(16);
@@ -141,10 +139,8 @@ impl NodeTask {
             relay_reporter,
             relays: BTreeMap::new(),
             discovery: None,
-            early_dial: None,
         };
         let operations = &mut running;
-        let mut dials_early = true;
         let (mut buffer, mut relayed) = (vec![0; BATCH_BYTES_MAX], Vec::new());
         let mut renew_at = clock::now();
         self.drive(operations).await;
@@ -158,12 +154,6 @@ impl NodeTask {
                 Some(report) = reports.recv() => {
                     if let Input::Disconnected { connection, .. } = &report {
                         operations.connections.remove(connection);
-                    } else if let Input::Discovered(Ok(route)) = &report
-                        && std::mem::take(&mut dials_early)
-                    {
-                        let (to, is_v4) = (vec![self.service.chain.clone()], route.local.is_ipv4());
-                        let first = self.destination(to, [vec![], vec![]], is_v4, joins_with_token);
-                        operations.early_dial = Some(PendingDial::start(first));
                     } else if let Input::Connected { at, .. } = &report {
                         self.note_connected(*at);
                     }
@@ -282,9 +272,8 @@ impl NodeTask {
             Action::Connect { connection, to, tried, skipped, is_v4, has_token, request } => {
                 let (sender, requests) = mpsc::channel(REQUESTS_MAX);
                 let destination = self.destination(to, [tried, skipped], is_v4, has_token);
-                let early = operations.early_dial.take().filter(|it| it.is_for(&destination));
                 let future = dial::run_connection(
-                    early.unwrap_or_else(|| PendingDial::start(destination)),
+                    destination,
                     connection,
                     request,
                     requests,

@@ -69,9 +69,9 @@ pub const SIGNAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The burst of signals that a session may send; setting up both links takes about eight.
 pub const SIGNAL_BURST: u32 = 32;
 
-/// The interval and the burst of a session's requests about other members: KEYS, PEERS, and SIGNAL
-/// and RELAY with a `node`. Linking with 100 members at once takes about 600. Only the requests
-/// over this limit count as ordinary messages.
+/// The interval and the burst of a session's requests about other members: KEYS, PEERS, PARCEL,
+/// and SIGNAL and RELAY with a `node`. Linking with 100 members at once takes about 600. Only the
+/// requests over this limit count as ordinary messages.
 pub const MEMBER_REQUEST_RATE: (Duration, u32) = (Duration::from_millis(20), 1024);
 
 /// The interval and the burst of a session's signals to one member. A link's setup takes about
@@ -86,9 +86,25 @@ pub const MEMBER_SIGNAL_BACKLOG_BYTES_MAX: usize = 64 * 1024;
 /// limit, each recipient may still have a single signal queued.
 pub const INSTANCE_SIGNAL_BACKLOG_BYTES_MAX: i64 = 16 * 1024 * 1024;
 
-/// The most recipients for which a session tracks a signal rate limit. A recipient counts until its
-/// token bucket has refilled.
+/// The most recipients for which a session tracks a rate limit of signals, or of parcels. A
+/// recipient counts until its token bucket has refilled.
 pub const MEMBERS_SIGNALLED_MAX: usize = 256;
+
+/// The most data in a PARCEL, in characters of base64url. It holds a message of 1,700 bytes, and
+/// leaves room within [`MESSAGE_BYTES_MAX`].
+pub const PARCEL_CHARACTERS_MAX: usize = 3072;
+
+/// The interval and the burst of a session's parcels to one member. Parcels only bridge the setup
+/// of a link, so the sustained rate is too low to carry an application.
+pub const PARCEL_RATE: (Duration, u32) = (Duration::from_secs(5), 8);
+
+/// The interval and the burst of the parcels of one public source: enough for a classroom behind
+/// one NAT to join at once.
+pub const SOURCE_PARCEL_RATE: (Duration, u32) = (Duration::from_millis(50), 128);
+
+/// The parcels that an instance accepts from all its clients in a second, at most 8 MB. Its burst
+/// is a tenth of that.
+pub const INSTANCE_PARCELS_PER_SECOND: u32 = 2500;
 
 /// The interval and the burst of a session's relay grants for links with other members.
 pub const MEMBER_GRANT_RATE: (Duration, u32) = (Duration::from_millis(100), 256);

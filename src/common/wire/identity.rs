@@ -54,6 +54,10 @@ pub struct Identify {
     #[serde(rename = "newcomer", default, skip_serializing_if = "is_default")]
     #[serde(deserialize_with = "or_default")]
     pub is_newcomer: bool,
+    /// Whether the client sends and takes PARCEL. The proof does not cover this field.
+    #[serde(rename = "parcels", default, skip_serializing_if = "is_default")]
+    #[serde(deserialize_with = "or_default")]
+    pub has_parcels: bool,
 }
 
 fn grace<'a, D: Deserializer<'a>>(value: D) -> Result<u16, D::Error> {
@@ -79,6 +83,7 @@ impl Identify {
             wants_progress: true,
             grace_ms: 0,
             is_newcomer: false,
+            has_parcels: false,
         };
         Self { proof: sign(&unsigned.signed_bytes(subject)), ..unsigned }
     }
@@ -124,12 +129,17 @@ pub struct Welcome<'a> {
     /// IDENTIFY asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub grace: bool,
+    /// Whether the instance passes on PARCEL, which IDENTIFY has asked for.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub parcels: bool,
 }
 
 impl<'a> Welcome<'a> {
     /// Returns a WELCOME without a certificate.
     pub fn new(node: MemberId, chain: &'a str, resumed: bool) -> Self {
-        Self { node, chain, resumed, issuer: None, certificate: None, strict: false, grace: false }
+        let (issuer, certificate) = (None, None);
+        let [strict, grace, parcels] = [false; 3];
+        Self { node, chain, resumed, issuer, certificate, strict, grace, parcels }
     }
 
     pub fn certified(self, issuer: IssuerKey, certificate: MemberCertificate) -> Self {

@@ -74,6 +74,8 @@ pub mod members;
 pub mod mesh;
 mod object;
 #[cfg(feature = "client")]
+pub mod parcel;
+#[cfg(feature = "client")]
 pub mod pipe;
 #[cfg(feature = "client")]
 pub mod presence;

@@ -69,18 +69,36 @@ pub(crate) enum KeyBinding {
     Unassigned,
 }
 
-/// A SIGNAL between two members that need not be neighbours. `session` is the recipient's session.
+/// A SIGNAL or a PARCEL between two members that need not be neighbours. `session` is the
+/// recipient's session.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressedSignal {
     pub(crate) session: SessionId,
     pub(crate) to: Serial,
     pub(crate) from: Serial,
-    /// The sender's head.
+    /// The sender's head. For a parcel it is a placeholder, because the address may be private.
     pub(crate) socket: Socket,
     pub(crate) data: String,
     /// Only the recipient's instance fills this in, so it is not sent to others.
     #[serde(skip)]
     pub(crate) vicinity: Vicinity,
+}
+
+/// Begins the data of a parcel. No client can send this character in a SIGNAL. So parcels need no
+/// message of their own between instances, and an instance that does not know them passes them on
+/// as signals, which every node ignores as malformed.
+const PARCEL_MARK: char = '\u{1}';
+
+impl AddressedSignal {
+    /// Returns the data of a signal that carries a parcel.
+    pub(crate) fn mark_parcel(parcel: &str) -> String {
+        format!("{PARCEL_MARK}{parcel}")
+    }
+
+    /// Returns the parcel in a signal's data, if there is one.
+    pub(crate) fn parcel_in(data: &str) -> Option<&str> {
+        data.strip_prefix(PARCEL_MARK)
+    }
 }
 
 /// Omits the data, which holds ICE and relay credentials.

@@ -1,8 +1,12 @@
 //! The result of applying a proposal.
 
+use std::collections::BTreeMap;
+
 use super::{
-    Certification, Effect, FeedEvent, MemberChange, RegistryEvent, RoomChange, RoomError, Verdict,
+    Certification, Effect, FeedEvent, MemberChange, RegistryEvent, RoomChange, RoomError, Serial,
+    Verdict,
 };
+use crate::base::keys::MemberKey;
 
 /// The result of applying a proposal.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +32,8 @@ pub struct Applied {
     pub(crate) room_changes: Vec<RoomChange>,
     /// The contents of the certificate for each WELCOME of a client with keys, in order.
     pub(crate) certifications: Vec<Certification>,
+    /// The keys of the clients that `effects` introduce because of a join.
+    pub(crate) introduced_keys: BTreeMap<Serial, MemberKey>,
     pub(crate) matches: Vec<MatchOutcome>,
 }
 

@@ -42,13 +42,19 @@ impl Certifier {
     }
 
     /// Encodes a WELCOME with its client's certificate; `None` for other notifications.
-    pub(super) fn welcome(&self, news: &Notification, it: &Certification) -> Option<Vec<u8>> {
+    pub(super) fn welcome(
+        &self,
+        news: &Notification,
+        it: &Certification,
+        parcels: bool,
+    ) -> Option<Vec<u8>> {
         let Notification::Welcome { node, chain, is_resumed } = news else { return None };
         let Certification { issuer, keys, at, has_grace, .. } = *it;
         let (pair, member) = (self.pair(issuer), MemberId::from_raw(node.0));
         let key = pair.public_key().as_ref().try_into().expect("a public key has 32 bytes");
         let certificate = MemberCertificate::issue(&pair, &chain.0, member, keys, at.0);
-        let welcome = Welcome { grace: has_grace, ..Welcome::new(member, &chain.0, *is_resumed) };
+        let welcome =
+            Welcome { grace: has_grace, parcels, ..Welcome::new(member, &chain.0, *is_resumed) };
         Some(ServerMessage::Welcome(welcome.certified(IssuerKey(key), certificate)).encode())
     }
 

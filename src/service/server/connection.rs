@@ -67,6 +67,8 @@ struct State {
     is_finished: bool,
     /// See [`Connection::note_new_addresses`].
     has_new_addresses: bool,
+    /// Whether the client has asked for parcels.
+    has_parcels: bool,
     /// The session's task, while it waits for a command.
     task: Option<Waker>,
     /// The queued signals of members. This is `None` once the last signal has been flushed.
@@ -199,6 +201,23 @@ impl Connection {
         let is_queued = backlog.push(message);
         wake(state);
         is_queued
+    }
+
+    pub(super) fn set_parcels(&self, has_parcels: bool) {
+        self.state().has_parcels = has_parcels;
+    }
+
+    pub(super) fn has_parcels(&self) -> bool {
+        self.state().has_parcels
+    }
+
+    /// Queues a parcel like a signal. Links need the signals, so a parcel is refused once a quarter
+    /// of their room is taken, here or in the whole instance.
+    pub(super) fn queue_parcel(&self, message: Vec<u8>, total: &IntGauge) -> bool {
+        let queued = self.state().signals.as_ref().map_or_default(|it| it.queued_bytes);
+        queued + message.len() <= MEMBER_SIGNAL_BACKLOG_BYTES_MAX / 4
+            && total.get() < INSTANCE_SIGNAL_BACKLOG_BYTES_MAX / 4
+            && self.queue_signal(message, total)
     }
 
     /// Writes queued signals as the socket takes them, and is ready only with an error. Only the
@@ -569,6 +588,19 @@ pub(super) mod tests {
         assert_eq!([queue(), queue()], [true, false], "in a full instance, each has room for one");
         drop(connection);
         assert_eq!(total.get(), INSTANCE_SIGNAL_BACKLOG_BYTES_MAX);
+    }
+
+    #[test]
+    fn parcels_leave_most_of_the_room_to_signals() {
+        let (socket, total) = (FakeSocket::default(), IntGauge::new("total", "help").unwrap());
+        let connection = socket.connection();
+        total.set(INSTANCE_SIGNAL_BACKLOG_BYTES_MAX / 4);
+        assert!(!connection.queue_parcel(vec![b'p'; 1024], &total));
+        total.set(0);
+        let parcels = (0..100).filter(|_| connection.queue_parcel(vec![b'p'; 1024], &total));
+        assert_eq!(parcels.count(), 16);
+        let signals = (0..100).filter(|_| connection.queue_signal(vec![b's'; 1024], &total));
+        assert_eq!(signals.count(), 48);
     }
 
     #[test]

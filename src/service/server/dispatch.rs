@@ -6,7 +6,7 @@ use crate::registry::Applied;
 /// Dispatches all effects of an entry. The order matters: a signal must not reach a client before
 /// the update that announces its link.
 pub(crate) fn dispatch_outcome(outcome: &Applied, outbox: &Outbox, members: &MemberLists) {
-    outbox.dispatch_certified(&outcome.effects, &outcome.certifications);
+    outbox.dispatch_with_keys(&outcome.effects, &outcome.certifications, &outcome.introduced_keys);
     outbox.dispatch(&outcome.deferred);
     members.publish(&outcome.member_changes, &outcome.room_changes);
 }

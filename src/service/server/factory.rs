@@ -59,6 +59,7 @@ impl SessionFactory {
             metrics,
             counters,
             lookups,
+            parcels: Arc::default(),
             handshakes,
             phase,
             chain,

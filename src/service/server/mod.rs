@@ -39,6 +39,7 @@ mod notice;
 mod options;
 mod outbox;
 mod pacing;
+mod parcel_limit;
 mod proxy;
 mod reader;
 mod recovery;
@@ -88,6 +89,7 @@ use rooms::RoomService;
 use crate::{
     base::{
         ids::{ChainName, SessionId},
+        keys::MemberKey,
         log,
     },
     net::{
@@ -415,13 +417,18 @@ impl Protocol {
 
 /// Encodes a message for a client.
 fn encode(message: &Message) -> Vec<u8> {
+    encode_with_key(message, None)
+}
+
+/// The same, with the key of a neighbour that the message introduces.
+fn encode_with_key(message: &Message, key: Option<MemberKey>) -> Vec<u8> {
     match message {
         Message::Link { part, ip } => wire::chain::reply(*part, ip),
         Message::Repair { ip } => wire::repair::reply(ip),
         Message::PeerAdded { id } => wire::emnet::Reply::Added(*id).encode(),
         Message::PeerFound { address } => wire::emnet::Reply::Found(address).encode(),
         Message::PeerFailed => wire::emnet::Reply::Failed.encode(),
-        Message::News(news) => v2::encode(news),
+        Message::News(news) => v2::encode(news, key),
     }
 }
 

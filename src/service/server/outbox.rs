@@ -22,19 +22,20 @@ use super::{
     certifier::Certifier,
     connection::{Connection, Overflow, SessionCommand},
     counters::count_notification,
-    encode,
+    encode, encode_with_key,
     notice::encode_notice,
 };
 use crate::{
     base::{
         ids::{Incarnation, InstanceId, MemberId, MemberIdExt as _, SessionId},
+        keys::MemberKey,
         limits::UNSENT_BYTES_MAX,
         log,
     },
     net::sequence_map::SequenceMap,
     registry::{
-        AddressedSignal, AfterSend, Certification, Effect, LinkSignal, Message, Notification,
-        RoomNotice,
+        AddressedSignal, AfterSend, Certification, Effect, LinkSignal, LinkedBy, Message,
+        Notification, RoomNotice, Serial,
     },
     telemetry::metrics::Metrics,
     wire::v2::ServerMessage,
@@ -74,6 +75,12 @@ impl Corked {
     fn has_room_for(&self, next: &Self) -> bool {
         !next.is_answer && self.bytes.len() + next.bytes.len() <= UNSENT_BYTES_MAX / 2
     }
+}
+
+/// Returns the client that a notification introduces because of a join.
+fn partner_of(news: &Notification) -> Option<Serial> {
+    let Notification::Partner(update) = news else { return None };
+    update.peer.as_ref().filter(|_| update.by == LinkedBy::Join).map(|(partner, _)| *partner)
 }
 
 impl Outbox {
@@ -138,12 +145,18 @@ impl Outbox {
     /// Never blocks: bytes that a slow reader's socket does not accept are left to its session's
     /// task.
     pub fn dispatch(&self, effects: &[Effect]) {
-        self.dispatch_certified(effects, &[]);
+        self.dispatch_with_keys(effects, &[], &BTreeMap::new());
     }
 
     /// Delivers the effects for this outbox's sessions in order, without blocking. Each WELCOME
-    /// that has an entry in `certifications` is sent with its client's signed certificate.
-    pub(crate) fn dispatch_certified(&self, effects: &[Effect], certifications: &[Certification]) {
+    /// that has an entry in `certifications` is sent with its client's signed certificate. A
+    /// client that takes parcels is sent the key of a partner that is in `keys`.
+    pub(crate) fn dispatch_with_keys(
+        &self,
+        effects: &[Effect],
+        certifications: &[Certification],
+        keys: &BTreeMap<Serial, MemberKey>,
+    ) {
         let mut corked = BTreeMap::<u64, Corked>::new();
         for (index, effect) in effects.iter().enumerate() {
             let Some(connection) = self.connection(effect.session()) else { continue };
@@ -163,9 +176,11 @@ impl Outbox {
             };
             let is_answer = matches!(news, Notification::Welcome { .. });
             let found = certifications.binary_search_by_key(&index, |it| it.effect);
-            let welcome =
-                found.ok().and_then(|at| self.certifier.welcome(news, &certifications[at]));
-            let bytes = welcome.unwrap_or_else(|| encode(message));
+            let has_parcels = connection.has_parcels();
+            let certified = |at| self.certifier.welcome(news, &certifications[at], has_parcels);
+            let key = partner_of(news).filter(|_| has_parcels).and_then(|it| keys.get(&it));
+            let welcome = found.ok().and_then(certified);
+            let bytes = welcome.unwrap_or_else(|| encode_with_key(message, key.copied()));
             let mut next = Corked { connection, bytes, is_answer };
             match earlier {
                 Some(mut earlier) if earlier.has_room_for(&next) => {
@@ -239,15 +254,25 @@ impl Outbox {
         connection.send(&bytes, if code.is_some() { AfterSend::Close } else { AfterSend::Stay })
     }
 
-    /// Queues a signal from a member that need not be a neighbour, behind all other messages.
+    /// Queues a signal or a parcel from any member, behind all other messages.
     pub(crate) fn dispatch_member_signal(&self, signal: &AddressedSignal) {
         let Some(connection) = self.connection(signal.session) else { return };
         let head = signal.socket.endpoint();
         let (node, ip) = (MemberId::from_raw(signal.from.0), (head.ip, head.port).into());
+        let backlog = &self.metrics.member_signal_backlog;
+        if let Some(data) = AddressedSignal::parcel_in(&signal.data) {
+            let line = || ServerMessage::Parcel { node, data }.encode();
+            let outcome = match connection.has_parcels() {
+                true if connection.queue_parcel(line(), backlog) => "delivered",
+                true => "slow_reader",
+                false => "unwanted",
+            };
+            return self.metrics.parcels.with_label_values(&[outcome]).inc();
+        }
         let line =
             ServerMessage::MemberSignal { node, ip, data: &signal.data, near: signal.vicinity }
                 .encode();
-        let is_queued = connection.queue_signal(line, &self.metrics.member_signal_backlog);
+        let is_queued = connection.queue_signal(line, backlog);
         let outcome = if is_queued { "delivered" } else { "slow_reader" };
         self.metrics.member_signals.with_label_values(&[outcome]).inc();
     }

@@ -37,6 +37,7 @@ use super::{
     lookup_limit::LookupLimiter,
     members::MemberLists,
     outbox::Registration,
+    parcel_limit::ParcelLimiter,
     proxy,
     reader::{Read, RequestReader, readable, receive},
     relay::RelayService,
@@ -77,6 +78,7 @@ pub(super) struct ServerContext {
     pub(super) metrics: Metrics,
     pub(super) counters: SessionCounters,
     pub(super) lookups: Arc<LookupLimiter>,
+    pub(super) parcels: Arc<ParcelLimiter>,
     pub(super) handshakes: Arc<HandshakePacer>,
     pub(super) phase: watch::Receiver<Phase>,
     /// The chain of the clients that name none.

@@ -6,6 +6,7 @@ mod aging;
 pub mod alarms;
 mod calls;
 pub mod excuses;
+mod greetings;
 mod messages;
 mod oracle;
 mod random;

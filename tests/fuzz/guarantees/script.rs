@@ -72,6 +72,9 @@ pub enum Act {
     /// Loses this percentage of the datagrams that the member sends.
     Loss(u64),
     NoUdp,
+    /// Has the service lose this percentage of all parcels, repeat as many, and delay as many. It
+    /// does the same to a tenth as many of the signals that set up links.
+    Signals(u64),
     /// Gives the processes that the member starts from now on a grace, in seconds.
     Grace(Millis),
     /// Sets the speed of the machine's clock, in thousandths of the true speed. The script's times
@@ -134,6 +137,7 @@ impl Act {
             ["uplink", rate] => Self::Uplink(rate.parse().ok()?),
             ["downlink", rate] => Self::Downlink(rate.parse().ok()?),
             ["loss", percent] => Self::Loss(percent.parse().ok()?),
+            ["signals", percent] => Self::Signals(percent.parse().ok()?),
             ["grace", time] => Self::Grace(parse_time(time)?),
             ["clock", speed] => Self::Clock(parse_time(speed)?),
             ["small-tables"] => Self::SmallTables,
@@ -191,6 +195,7 @@ impl fmt::Display for Act {
             Self::Uplink(rate) => write!(f, "uplink {rate}"),
             Self::Downlink(rate) => write!(f, "downlink {rate}"),
             Self::Loss(percent) => write!(f, "loss {percent}"),
+            Self::Signals(percent) => write!(f, "signals {percent}"),
             Self::Grace(time) => write!(f, "grace {}", seconds(time)),
             Self::Clock(speed) => write!(f, "clock {}", seconds(speed)),
             Self::SmallTables => write!(f, "small-tables"),

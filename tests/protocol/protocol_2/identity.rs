@@ -66,7 +66,7 @@ impl Visitor {
     }
 }
 
-fn service(flags: &[&str]) -> (Service, tempfile::TempDir) {
+pub(super) fn service(flags: &[&str]) -> (Service, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
     (Service::start(dir.path(), flags), dir)
 }

@@ -6,6 +6,7 @@ mod defaults;
 mod identity;
 mod joins;
 mod members;
+mod parcels;
 mod signals;
 mod websocket;
 

@@ -85,7 +85,7 @@ fn a_sender_cannot_forge_the_near_field_of_a_signal() {
 }
 
 /// Returns whether any file below a directory contains a text.
-fn is_stored(dir: &Path, text: &str) -> bool {
+pub(super) fn is_stored(dir: &Path, text: &str) -> bool {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
         true => is_stored(&path, text),
         false => fs::read(path).unwrap().windows(text.len()).any(|it| it == text.as_bytes()),

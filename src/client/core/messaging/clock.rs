@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use super::timing::{ABSENCE_MAX, REFRESH_INTERVAL, SIGNED_TIME_MARGIN};
+use super::timing::{ABSENCE_MAX, REFRESH_INTERVAL, SIGNED_TIME_MARGIN, TRANSIT_TIME};
 use crate::base::clock::Instant;
 
 /// A clock that is 5 % fast gains less than a ninth on a clock that is 5 % slow.
@@ -208,6 +208,14 @@ impl ServiceClock {
         let unknown = self.gain.map_or(drift(elapsed).saturating_sub(ABSORBED_DRIFT), |_| 0);
         let then = self.last.time.saturating_sub(self.last.requested_at.millis_since(time));
         then.saturating_add(elapsed + gained.max(unknown))
+    }
+
+    /// Returns about the service's time when a message left it that arrives now. Unlike
+    /// [`Self::estimate`], it does not include the wait for the last reading, so that the times of
+    /// two nodes can be compared. A wait of over a second was probably a pause after the reply.
+    pub(super) fn likely(&self, now: LocalTime) -> u64 {
+        let wait = self.last.replied_at.millis_since(self.last.requested_at);
+        self.estimate(now).saturating_sub(wait.min(TRANSIT_TIME.as_millis() as u64))
     }
 
     /// Returns the timestamp for a signature of this node.

@@ -32,6 +32,8 @@
 //!   joined.
 //! - A *member link* joins two members directly, outside the chain. A *shortcut* is a member link
 //!   that also carries small log entries, which then arrive *early*: before the chain's copy.
+//! - A *parcel* carries copies of a log's messages through the service, sealed for one member,
+//!   while a newcomer has no link yet. They are early entries too.
 //! - In a small room the links form a *mesh*, and a sender *fans out* each small broadcast: it
 //!   sends a copy straight to every member, which is then *served*. In a large room, the nodes
 //!   forward it along its sender's *tree* of neighbour links and shortcuts.
@@ -113,6 +115,7 @@ use crate::{
         clock::Instant,
         farewell::HeldMessage,
         ids::{MemberId, Part, Sides},
+        keys::MemberKey,
         limits::ALONE_LINGER,
     },
     client::{
@@ -304,7 +307,21 @@ impl Messaging {
         self.sides[part].is_unreachable = is_unreachable;
     }
 
+    /// Takes the key of a side's new neighbour, which is sent parcels until its link is up.
+    pub(super) fn handle_neighbour_key(&mut self, part: Part, member: MemberId, key: MemberKey) {
+        if self.sides[part].link == SideLink::Connecting {
+            let now = self.reliable.clock.local(self.now);
+            self.reliable.transport.expect_neighbour(part, (member, key), now);
+        }
+    }
+
+    /// Returns the sealed parcels that are due, with their recipients. They count as sent.
+    pub(super) fn take_parcels(&mut self) -> Vec<(MemberId, Vec<u8>)> {
+        self.reliable.transport.take_parcels()
+    }
+
     pub(super) fn handle_link_up(&mut self, part: Part, neighbour: Option<MemberId>) {
+        self.reliable.transport.parcels.forget_side(part);
         self.sides[part].link = SideLink::Up(neighbour);
     }
 
@@ -314,6 +331,7 @@ impl Messaging {
             queue.acknowledge(count, self.now);
         }
         queue.restart();
+        self.reliable.transport.parcels.forget_side(part);
         self.sides[part].handle_link_lost(self.now);
     }
 
@@ -332,12 +350,17 @@ impl Messaging {
             && let Some(event) = next()
         {
             self.reader.take(0);
+            let now = self.reliable.clock.local(self.now);
+            let transport = &mut self.reliable.transport;
             if let NodeEvent::Joined(Member { id, key: Some(key), .. }) = event {
-                self.reliable.transport.keyring.list(id, key);
+                transport.keyring.list(id, key);
+                transport.handle_joined(id, key, now);
             } else if let NodeEvent::Left(id) = event {
-                self.reliable.transport.keyring.unlist(id);
+                transport.keyring.unlist(id);
+            } else if let NodeEvent::Host(host) = event {
+                transport.handle_host(host.id);
             }
-            self.newcomers.handle_member_event(&event, self.reliable.clock.local(self.now));
+            self.newcomers.handle_member_event(&event, now);
             self.deliver(event);
         }
         // With a full queue, a `Joined` may have come from the service and be waiting for room.

@@ -43,6 +43,7 @@ impl ReliableDelivery {
                 keyring,
                 peers: Default::default(),
                 lookups: Default::default(),
+                parcels: Default::default(),
                 mesh: Default::default(),
                 trees: Default::default(),
                 uplink: Default::default(),
@@ -117,7 +118,9 @@ impl ReliableDelivery {
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let tick = self.transport.now() + RETRY_INTERVAL;
         let ordering = self.receiving.is_ordering(&self.transport).then_some(tick);
-        let times = [ordering, self.wake_at, self.transport.lookups.deadline()];
+        let transport = &self.transport;
+        let times =
+            [ordering, self.wake_at, transport.lookups.deadline(), transport.parcel_deadline()];
         let times = times.into_iter().chain(self.sending.deadlines(tick));
         self.transport.logs.deadlines().chain(times).map(|time| Some(self.clock.instant(time?)))
     }

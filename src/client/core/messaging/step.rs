@@ -30,6 +30,8 @@ pub(in crate::client::core) enum StepInput<'a> {
     Presence(Option<PresenceReply>),
     /// The service has named the messages that ended nodes held.
     Farewells(&'a FarewellNews),
+    /// The service has brought a member's sealed messages.
+    Parcel(Vec<u8>),
     /// The links have processed this turn's packets, and can be read and written.
     LinksReady,
     /// The links have transmitted, and every link that ended in this turn has been reported.
@@ -47,7 +49,10 @@ impl Messaging {
             // A new message or connection attempt only needs the current time, to be dated with.
             // Updating the sides' modes and running the timeouts can wait for `LinksReady`, which
             // follows once for a whole batch of inputs.
-            StepInput::Reliable(_) | StepInput::Unreliable { .. } | StepInput::LinkOpened(_) => {
+            StepInput::Reliable(_)
+            | StepInput::Unreliable { .. }
+            | StepInput::Parcel(_)
+            | StepInput::LinkOpened(_) => {
                 self.reliable.set_time(self.now);
             }
             // For the other inputs, the sides' modes are updated and the timeouts run first:
@@ -75,8 +80,10 @@ impl Messaging {
             }
             StepInput::LinkOpened(part) => {
                 reliable.transport.logs.handle_link_opened(part);
+                reliable.transport.parcels.forget_side(part);
                 self.sides[part].link = SideLink::Connecting;
             }
+            StepInput::Parcel(sealed) => reliable.transport.handle_parcel(sealed),
             StepInput::Welcome(certified) => reliable.handle_welcome(*certified),
             StepInput::Presence(reply) => reliable.transport.logs.handle_answer(reply),
             StepInput::Farewells(news) => reliable.transport.logs.handle_farewells(news),

@@ -12,14 +12,63 @@ use crate::{
     client::{
         core::action::{Action, ConnectionId},
         event::Trouble,
+        url::Scheme,
     },
     wire::Object,
 };
 
+/// How long a join waits for STUN at least, once it is connected. The kernel answers TCP, but STUN
+/// waits for the instance's process.
+const STUN_MARGIN_MIN: Duration = Duration::from_millis(25);
+
 impl ServiceClient {
     /// Connects to the chain server, announcing both sockets.
     pub(super) fn connect(&mut self, sockets: [SocketAddr; 2]) {
+        self.identity.restart(&mut self.session.credentials);
+        let request = self.first_request(sockets);
+        self.dial(request);
+    }
+
+    /// Opens the node's first connection while STUN finds the addresses for its request.
+    pub(super) fn dial_ahead(&mut self) {
+        let has_route = self.sides.iter().any(|side| side.stun.poll_timeout().is_some());
+        if self.connections == 0 && has_route {
+            self.identity.restart(&mut self.session.credentials);
+            self.dial(String::new());
+        }
+    }
+
+    /// Returns whether the connection is that of [`Self::dial_ahead`], and lacks its request.
+    pub(super) fn is_dialling_ahead(&self) -> bool {
+        self.announced.is_none() && self.connector.connection().is_some()
+    }
+
+    /// Sends the request of a connection that was opened ahead.
+    pub(super) fn complete_dial(&mut self, sockets: [SocketAddr; 2]) {
+        if self.identity.has_first_token() {
+            let connection = self.connector.reset();
+            return self.disconnect(connection);
+        }
+        let request = self.first_request(sockets);
+        self.send_request(request);
+        if self.connector.connected_at().is_some() {
+            self.await_first_reply(self.session.round_trip.get());
+        }
+    }
+
+    fn first_request(&mut self, sockets: [SocketAddr; 2]) -> String {
         self.announced = Some(sockets);
+        let relayed = self.relayed_sides();
+        let connect = self.session.connect(sockets, relayed);
+        self.with_identify(connect)
+    }
+
+    fn await_first_reply(&mut self, round_trip: Duration) {
+        self.session.round_trip.restart(round_trip, self.now);
+        self.await_hello();
+    }
+
+    fn dial(&mut self, request: String) {
         self.connections += 1;
         let connection = ConnectionId(self.connections);
         let jitter = self.jitter();
@@ -29,10 +78,6 @@ impl ServiceClient {
         let backoff_max = if self.page.is_some() { PAGE_BACKOFF_MAX } else { BACKOFF_MAX };
         self.connector.begin(connection, self.now, backoff_max, jitter);
         self.session.restart();
-        self.identity.restart(&mut self.session.credentials);
-        let relayed = self.relayed_sides();
-        let connect = self.session.connect(sockets, relayed);
-        let request = self.with_identify(connect);
         let mut to = vec![self.url.chain.clone()];
         to.extend(self.session.servers.iter().cloned());
         let (tried, skipped) = (self.failover.tried.clone(), self.failover.round.skipped());
@@ -49,12 +94,20 @@ impl ServiceClient {
     ) {
         let now = self.now;
         debug!(connection = connection.0, %at, "connected");
-        if self.connector.connection() == Some(connection) {
-            self.connector.handle_connected(now);
-            self.session.round_trip.restart(handshake, now);
-            self.failover.connected(at, name, alternatives);
-            self.await_hello();
+        if self.connector.connection() != Some(connection) {
+            return;
         }
+        self.connector.handle_connected(now);
+        self.failover.connected(at, name, alternatives);
+        if !self.is_dialling_ahead() {
+            return self.await_first_reply(handshake);
+        }
+        self.session.round_trip.restart(handshake, now);
+        // STUN takes as long as TCP's handshake, unless UDP is blocked or a reflector is down.
+        // Waiting through the handshake of TLS costs nothing.
+        let margin = if self.url.scheme == Scheme::Secure { handshake } else { handshake / 4 };
+        let by = now + margin.max(STUN_MARGIN_MIN);
+        self.sides.iter_mut().for_each(|side| side.stun.fall_back_by(by));
     }
 
     /// Notes that the instance has completed its part of the TLS handshake.
@@ -122,7 +175,9 @@ impl ServiceClient {
     pub(crate) fn is_joining(&self) -> bool {
         use SessionPhase::{AwaitingHello, AwaitingWelcome};
         matches!(self.session.phase, AwaitingHello { .. } | AwaitingWelcome { .. })
-            || self.connector.connection().is_some() && self.connector.connected_at().is_none()
+            || self.announced.is_some()
+                && self.connector.connection().is_some()
+                && self.connector.connected_at().is_none()
     }
 
     /// Begins a handshake anew that a suspend has interrupted. Its certificate would look fresh,

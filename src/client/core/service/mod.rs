@@ -62,6 +62,7 @@ use crate::{
     base::{
         clock::Instant,
         ids::{ChainName, MemberId, Part, Sides},
+        keys::MemberKey,
         log,
         vicinity::Vicinity,
     },
@@ -117,6 +118,14 @@ pub(super) enum ServiceEvent {
         part: Part,
         peer: PeerInfo,
     },
+    /// The key of the neighbour that a join has just brought to a side.
+    NeighbourKey {
+        part: Part,
+        member: MemberId,
+        key: MemberKey,
+    },
+    /// A member's sealed messages, which nothing has verified yet.
+    Parcel(Vec<u8>),
     /// The service has sent a side's link, which `is_new` if it has a new number.
     Renewed {
         part: Part,
@@ -310,6 +319,8 @@ impl ServiceClient {
         self.handle_handshake_timeout();
         if let Some(sockets) = self.sockets() {
             self.drive_session(sockets);
+        } else {
+            self.dial_ahead();
         }
     }
 

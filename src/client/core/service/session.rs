@@ -260,10 +260,8 @@ impl ServiceClient {
                     retry_after,
                 );
             }
-            Message::Connect(it) => {
-                let peer = Some((peer_info(&it), it.ice));
-                self.handle_link_update(it.part, it.link, peer, Beyond::Nodes);
-            }
+            Message::Connect(it) => self.handle_introduction(&it),
+            Message::Parcel { data, .. } => self.handle_parcel(data),
             Message::None { part, link, why } => {
                 self.handle_link_update(part, link, None, Beyond::of_none(why));
             }
@@ -377,6 +375,15 @@ impl ServiceClient {
         self.set_trouble(None);
     }
 
+    fn handle_introduction(&mut self, peer: &IntroducedPeer<'_>) {
+        let IntroducedPeer { part, link, .. } = *peer;
+        let is_new = self.sides[part].link_number < link;
+        self.handle_link_update(part, link, Some((peer_info(peer), peer.ice)), Beyond::Nodes);
+        if let Some((member, key)) = peer.peer.zip(peer.signing).filter(|_| is_new) {
+            self.emit(ServiceEvent::NeighbourKey { part, member, key });
+        }
+    }
+
     /// Handles CONNECT or NONE for one side. A neighbour comes with whether the link uses ICE.
     fn handle_link_update(
         &mut self,
@@ -427,6 +434,9 @@ impl ServiceClient {
             self.session.pong_by = None;
             let text = format!("{} has stopped responding", self.failover.name());
             self.abort_connection(Trouble::new(text));
+        }
+        if self.is_dialling_ahead() {
+            self.complete_dial(sockets);
         }
         if self.connector.is_ready(now) {
             return self.connect(sockets);

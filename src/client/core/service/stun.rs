@@ -20,9 +20,9 @@ const STAGGER: Duration = Duration::from_millis(150);
 /// First and longest pause after a round of requests, before jitter.
 const BACKOFF: Backoff = Backoff::from_millis(250, 4000);
 
-/// How long a join waits for STUN. ICE can do without the public address, and the node announces a
-/// late one in another CONNECT. But that costs a write, so the wait covers a round trip to another
-/// continent, or two reflectors that are down.
+/// How long a join waits for STUN at most. ICE can do without the public address, and the node
+/// announces a late one in another CONNECT. But that costs a write, so the wait covers a round trip
+/// to another continent. It ends sooner if the connection to the service shows a shorter one.
 const STUN_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The local network configuration for reaching the service.
@@ -93,6 +93,13 @@ impl StunClient {
         if let Some(pending) = self.pending.as_mut().filter(|_| self.last_reflector.is_some()) {
             pending.sent = 0;
             pending.send_at = now;
+        }
+    }
+
+    /// Shortens the wait for the first response.
+    pub(super) fn fall_back_by(&mut self, by: Instant) {
+        if let Some(at) = self.pending.as_mut().and_then(|it| it.fallback_at.as_mut()) {
+            *at = by.min(*at);
         }
     }
 

@@ -73,6 +73,12 @@ impl Newcomer {
                     self.skipped = skipped;
                     self.connections.push((connection, request, tried))
                 }
+                Action::Write { request, .. }
+                    if let Some(last) =
+                        self.connections.last_mut().filter(|it| it.1.is_empty()) =>
+                {
+                    last.1 = request;
+                }
                 Action::Discover { reflectors, .. } => {
                     let advertised = reflectors.iter().map(|at| (at.ip().unwrap(), at.port).into());
                     let reflectors = (1..=3).map(|n| instance(n, 3478)).chain(advertised).collect();
@@ -277,7 +283,8 @@ fn the_stun_port_in_hello_is_tried_at_the_connected_address() {
 #[test]
 fn without_stun_a_node_joins_soon_and_announces_a_late_address() {
     let mut node = Newcomer::just_started(instance(9, 9));
-    assert_eq!((node.wait(399), node.wait(1)), (0, 1));
+    assert_eq!((node.wait(399), &node.connections[0].1[..]), (1, ""));
+    node.wait(1);
     assert!(node.connections[0].1.contains("10.0.0.2"));
     node.accept(1, Alternatives::None, &[HELLO, WELCOME]);
     node.reflector = instance(1, 3478);

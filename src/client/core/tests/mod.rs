@@ -22,6 +22,7 @@ mod neighbours;
 mod newcomers;
 mod outage;
 mod pages;
+mod parcels;
 mod paths;
 mod rare_messages;
 mod repairs;

@@ -86,6 +86,9 @@ fn a_node_that_is_alone_never_blocks_and_reports_what_reached_nobody() {
 #[test]
 fn the_next_neighbour_gets_exactly_what_a_leaver_has_not_taken() {
     let mut area = five(2, 0);
+    // The leaver's goodbye, which has its last acknowledgement, arrives before the next neighbour.
+    area.internet.paths.delay = Some(20);
+    area.internet.line_of(0).one_way = 50;
     area.pipe(0, Part::Head, 0..300);
     area.give(1, close(CloseMode::Leave));
     area.pipe(0, Part::Head, 300..800);

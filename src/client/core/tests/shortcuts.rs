@@ -84,7 +84,11 @@ fn a_newcomer_sets_up_its_neighbour_link_first() {
     area.until(|area| {
         area.nodes[2].links()[Part::Tail].is_some() || area.now >= began + 2 * SECOND
     });
-    assert!(area.member_requests("PEERS", began).iter().all(|(_, node, _)| *node != 2));
+    assert!(
+        area.member_requests("PEERS", began)
+            .iter()
+            .all(|(at, node, _)| *node != 2 || *at == area.now)
+    );
     area.until(|area| area.shortcuts(2) == [0]);
 }
 

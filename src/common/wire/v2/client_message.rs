@@ -13,8 +13,9 @@ use crate::{
         farewell::{HELD_MESSAGES_MAX, HeldMessage},
         ids::{ChainName, HeadAddr, MemberId, Part, Socket, TailAddr},
         limits::{
-            CHAIN_NAME_BYTES_MAX, PROFILE_DATA_BYTES_MAX, PROFILE_KEY_BYTES_MAX,
-            PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, SIGNAL_BYTES_MAX, TOKEN_BYTES,
+            CHAIN_NAME_BYTES_MAX, PARCEL_CHARACTERS_MAX, PROFILE_DATA_BYTES_MAX,
+            PROFILE_KEY_BYTES_MAX, PROFILE_NAME_BYTES_MAX, SECRET_CHARACTERS, SIGNAL_BYTES_MAX,
+            TOKEN_BYTES,
         },
         room::StateBytes,
     },
@@ -100,6 +101,13 @@ pub enum ClientMessage {
         #[serde(with = "text")]
         node: MemberId,
         #[serde(deserialize_with = "signal_data")]
+        data: String,
+    },
+    /// Passes sealed messages to any member, whose link is not up yet.
+    Parcel {
+        #[serde(with = "text")]
+        node: MemberId,
+        #[serde(deserialize_with = "parcel_data")]
         data: String,
     },
     /// Asks for the relay credentials of the link with a member.
@@ -243,10 +251,13 @@ impl fmt::Debug for Secret {
     }
 }
 
+fn is_base64url(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+}
+
 fn secret<'a, D: Deserializer<'a>>(value: D) -> Result<Secret, D::Error> {
     let text = String::deserialize(value)?;
-    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    if !SECRET_CHARACTERS.contains(&text.len()) || !text.bytes().all(is_base64) {
+    if !SECRET_CHARACTERS.contains(&text.len()) || !is_base64url(&text) {
         return Err(D::Error::custom("must be 22 to 64 characters of base64url, made at random"));
     }
     Ok(Secret(text))
@@ -269,6 +280,11 @@ fn signal_data<'a, D: Deserializer<'a>>(value: D) -> Result<String, D::Error> {
         return Err(D::Error::custom("may have no control characters but tab, CR and LF"));
     }
     Ok(data)
+}
+
+fn parcel_data<'a, D: Deserializer<'a>>(value: D) -> Result<String, D::Error> {
+    let data = at_most::<_, PARCEL_CHARACTERS_MAX>(value)?;
+    is_base64url(&data).then_some(data).ok_or_else(|| D::Error::custom("must be base64url"))
 }
 
 fn held<'a, D: Deserializer<'a>>(value: D) -> Result<Vec<HeldMessage>, D::Error> {

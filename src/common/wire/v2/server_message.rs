@@ -9,6 +9,7 @@ use crate::{
     base::{
         departure::DepartureReason,
         ids::{MemberId, Part, Socket},
+        keys::MemberKey,
         room::{RoomError, StateBytes},
         vicinity::Vicinity,
     },
@@ -122,6 +123,12 @@ pub enum ServerMessage<'a> {
         data: &'a str,
         #[serde(default, skip_serializing_if = "is_default", with = "text")]
         near: Vicinity,
+    },
+    /// Sealed messages from a member, in base64url.
+    Parcel {
+        #[serde(with = "text")]
+        node: MemberId,
+        data: &'a str,
     },
     /// The answer to RELAY.
     Relay(Box<RelayGrant>),
@@ -238,6 +245,9 @@ pub struct IntroducedPeer<'a> {
     /// Whether the neighbour has the capability `ice`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ice: bool,
+    /// The neighbour's key, if the link is due to a join and the client has asked for parcels.
+    #[serde(default, skip_serializing_if = "is_default", with = "text")]
+    pub signing: Option<MemberKey>,
 }
 
 impl<'a> ServerMessage<'a> {

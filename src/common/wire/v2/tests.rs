@@ -85,6 +85,7 @@ fn requests_round_trip_with_their_specified_bytes() {
         r#""LOST","part":"head","link":9"#,
         r#""SIGNAL","part":"tail","link":9,"data":"a\nb""#,
         r#""SIGNAL","node":"n5","data":"a""#,
+        r#""PARCEL","node":"n5","data":"a-_0""#,
         r#""PATH","part":"tail","link":9,"relayed":false"#,
         r#""RELAY","part":"tail","link":9,"shared":false"#,
         r#""RELAY","node":"n5""#,

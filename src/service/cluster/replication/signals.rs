@@ -35,6 +35,9 @@ const QUEUE_MAX: usize = 4096;
 /// The queue slots that are reserved for signals between neighbours.
 const QUEUE_RESERVED: usize = QUEUE_MAX / 4;
 
+/// A parcel is queued only behind fewer signals than this, so that it delays no link's setup.
+const PARCELS_QUEUED_MAX: usize = QUEUE_MAX / 16;
+
 /// The most signals in a frame, so that the frame delays heartbeats no more than a forwarded
 /// proposal does.
 const BATCH_MAX: usize = ENTRY_COMMANDS_MAX;
@@ -80,7 +83,14 @@ impl SignalQueue {
     }
 
     fn push(&self, signal: RoutedSignal, after: u64) {
-        if matches!(signal, RoutedSignal::Member(_)) && self.sender.capacity() <= QUEUE_RESERVED {
+        let reserved = match &signal {
+            RoutedSignal::Neighbour(_) => 0,
+            RoutedSignal::Member(it) if AddressedSignal::parcel_in(&it.data).is_some() => {
+                QUEUE_MAX - PARCELS_QUEUED_MAX
+            }
+            RoutedSignal::Member(_) => QUEUE_RESERVED,
+        };
+        if self.sender.capacity() <= reserved {
             return count_congested(&self.metrics);
         }
         let queued = QueuedSignal { signal, after, expires: clock::now() + HOLD_MAX };
@@ -240,13 +250,17 @@ mod tests {
     use crate::base::ids::{Incarnation, Part, Socket};
 
     #[test]
-    fn signals_between_members_leave_room_for_those_between_neighbours() {
+    fn parcels_and_signals_between_members_leave_room_for_those_between_neighbours() {
         let (queue, receiver) = SignalQueue::new(&Metrics::new());
         let (instance, incarnation) = (InstanceId(1), Incarnation(1));
         let (session, number) = (SessionId { instance, incarnation, connection: 1 }, Serial(1));
         let (socket, data) = (Socket::placeholder(1, Part::Head), String::new());
         let vicinity = Default::default();
         let member = AddressedSignal { session, to: number, from: number, socket, data, vicinity };
+        let parcel = AddressedSignal { data: AddressedSignal::mark_parcel(""), ..member.clone() };
+        let member_signals = vec![parcel; QUEUE_MAX];
+        queue.push_batch(SignalBatch { after: 0, signals: Vec::new(), member_signals });
+        assert_eq!(receiver.len(), 256);
         let member_signals = vec![member; QUEUE_MAX];
         queue.push_batch(SignalBatch { after: 0, signals: Vec::new(), member_signals });
         assert_eq!(receiver.len(), 3072);

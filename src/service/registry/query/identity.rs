@@ -3,7 +3,7 @@
 
 use crate::{
     base::{
-        ids::SessionId,
+        ids::{Part, SessionId, Socket},
         limits::{PEER_DRAWS_MAX, PEERS_LISTED_MAX},
         vicinity::Vicinity,
     },
@@ -35,21 +35,31 @@ impl Registry {
     /// Returns the accounts of a session's client and of `other`, if the two may open a direct
     /// link.
     pub(crate) fn direct_pair(&self, session: SessionId, other: Serial) -> Option<[&Account; 2]> {
+        self.member_pair(session, other).filter(|it| it.iter().all(|it| it.has_direct_links()))
+    }
+
+    /// Returns the accounts of a session's client and of `other`, if that is another client of the
+    /// same room.
+    fn member_pair(&self, session: SessionId, other: Serial) -> Option<[&Account; 2]> {
         let (own, other) = (self.account_at(session)?, self.account_of(other)?);
-        let is_pair = own.client != other.client && own.chain == other.chain;
-        (is_pair && own.has_direct_links() && other.has_direct_links()).then_some([own, other])
+        (own.client != other.client && own.chain == other.chain).then_some([own, other])
     }
 
     /// Addresses a session's signal to the member `to`. Returns `None` if the two may not open a
-    /// direct link, or if the recipient has no session.
+    /// direct link, or if the recipient has no session. A parcel discloses no address, and so may
+    /// pass between any two members.
     pub(crate) fn route_member_signal(
         &self,
         session: SessionId,
         to: Serial,
         data: String,
     ) -> Option<AddressedSignal> {
-        let [own, other] = self.direct_pair(session, to)?;
-        let socket = self.client(own.client)?.head.0.clone();
+        let ([own, other], socket) = if AddressedSignal::parcel_in(&data).is_some() {
+            (self.member_pair(session, to)?, Socket::placeholder(0, Part::Head))
+        } else {
+            let pair = self.direct_pair(session, to)?;
+            (pair, self.client(pair[0].client)?.head.0.clone())
+        };
         let (from, vicinity) = (own.client, Vicinity::Unknown);
         Some(AddressedSignal { session: other.session?, to, from, socket, data, vicinity })
     }
@@ -57,9 +67,13 @@ impl Registry {
     /// Brings a routed signal up to date. Returns whether its session still represents its
     /// recipient.
     pub(crate) fn refresh_member_signal(&self, signal: &mut AddressedSignal) -> bool {
-        signal.vicinity = self.vicinity([signal.from, signal.to]);
-        self.direct_pair(signal.session, signal.from)
-            .is_some_and(|[own, _]| own.client == signal.to)
+        let pair = if AddressedSignal::parcel_in(&signal.data).is_some() {
+            self.member_pair(signal.session, signal.from)
+        } else {
+            signal.vicinity = self.vicinity([signal.from, signal.to]);
+            self.direct_pair(signal.session, signal.from)
+        };
+        pair.is_some_and(|[own, _]| own.client == signal.to)
     }
 
     /// Returns a uniform sample of the other connected members that accept direct links, and the

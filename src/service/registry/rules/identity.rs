@@ -3,7 +3,9 @@
 
 use crate::{
     base::ids::ChainName,
-    registry::{BoundKeys, Certification, DepartureReason, Registry, Serial},
+    registry::{
+        BoundKeys, Certification, DepartureReason, LinkedBy, Notification, Registry, Serial,
+    },
 };
 
 impl Registry {
@@ -28,6 +30,17 @@ impl Registry {
         self.edit_account(client, |account| account.keys = new.map(Box::new));
         self.announce_update(client);
         has_restarted
+    }
+
+    /// Supplies the key of a partner that a join has brought, for which the client seals parcels.
+    pub(in crate::registry) fn note_introduced_key(&mut self, news: &Notification) {
+        if let Notification::Partner(update) = news
+            && let (LinkedBy::Join, Some((partner, _))) = (update.by, &update.peer)
+            && let Some(bound) = self.account_of(*partner).and_then(|it| it.keys.as_deref())
+        {
+            let key = bound.keys.signing;
+            self.applied.introduced_keys.insert(*partner, key);
+        }
     }
 
     /// Requests a certificate for the next effect, which must be the client's WELCOME.

@@ -534,6 +534,7 @@ impl Registry {
             }
             (None, None) => return,
         };
+        self.note_introduced_key(&news);
         self.tell(session, Message::News(news), then);
     }
 

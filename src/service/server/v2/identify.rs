@@ -53,6 +53,7 @@ impl Session {
             has_direct_links: identify.has_direct_links,
             grace_ms: identify.grace_ms,
         });
+        self.connection.set_parcels(identify.has_parcels);
         if identify.wants_progress && !state.is_welcomed {
             state.progress = Some(Box::new(self.next_progress_check()));
         }

@@ -1,13 +1,13 @@
 //! The rate limits of a session's requests about other members.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::{
     base::{
         clock,
         ids::MemberId,
         limits::{
-            MEMBER_SIGNAL_RATE, MEMBERS_SIGNALLED_MAX, RESERVED_CERTIFICATE_RATE,
+            MEMBER_SIGNAL_RATE, MEMBERS_SIGNALLED_MAX, PARCEL_RATE, RESERVED_CERTIFICATE_RATE,
             SESSION_CERTIFICATE_RATE,
         },
     },
@@ -21,15 +21,37 @@ pub(super) struct MemberLimits {
     reserved: TokenBucket,
     pub(super) peers: TokenBucket,
     pub(super) grants: TokenBucket,
-    /// A rate limit for each member that the session has recently signalled.
-    signals: Vec<(MemberId, TokenBucket)>,
+    signals: RecipientLimits,
+    parcels: RecipientLimits,
+}
+
+/// A rate limit for each member that the session has recently sent to.
+#[derive(Default)]
+struct RecipientLimits(Vec<(MemberId, TokenBucket)>);
+
+impl RecipientLimits {
+    fn admit(&mut self, to: MemberId, rate: (Duration, u32), now: Instant) -> bool {
+        self.prune(now);
+        let is_new = self.0.iter().all(|(member, _)| *member != to);
+        if is_new && self.0.len() < MEMBERS_SIGNALLED_MAX {
+            self.0.push((to, TokenBucket::new(now)));
+        }
+        let found = self.0.iter_mut().find(|(member, _)| *member == to);
+        found.is_some_and(|(_, bucket)| bucket.take(rate, now))
+    }
+
+    fn prune(&mut self, now: Instant) {
+        self.0.retain(|(_, bucket)| !bucket.is_full(now));
+        self.0.shrink_to(2 * self.0.len());
+    }
 }
 
 impl MemberLimits {
     pub(super) fn new() -> Self {
         let [requests, certificates, reserved, peers, grants] =
             [clock::now(); 5].map(TokenBucket::new);
-        Self { requests, certificates, reserved, peers, grants, signals: Vec::new() }
+        let (signals, parcels) = Default::default();
+        Self { requests, certificates, reserved, peers, grants, signals, parcels }
     }
 
     /// Returns whether the session may have another certificate. Beyond its reserved rate,
@@ -44,26 +66,22 @@ impl MemberLimits {
     }
 
     pub(super) fn admit_signal(&mut self, to: MemberId, now: Instant) -> bool {
-        self.prune(now);
-        let is_new = self.signals.iter().all(|(member, _)| *member != to);
-        if is_new && self.signals.len() < MEMBERS_SIGNALLED_MAX {
-            self.signals.push((to, TokenBucket::new(now)));
-        }
-        let found = self.signals.iter_mut().find(|(member, _)| *member == to);
-        found.is_some_and(|(_, bucket)| bucket.take(MEMBER_SIGNAL_RATE, now))
+        self.signals.admit(to, MEMBER_SIGNAL_RATE, now)
+    }
+
+    pub(super) fn admit_parcel(&mut self, to: MemberId, now: Instant) -> bool {
+        self.parcels.admit(to, PARCEL_RATE, now)
     }
 
     /// Forgets the members whose limits have recovered.
     pub(super) fn prune(&mut self, now: Instant) {
-        self.signals.retain(|(_, bucket)| !bucket.is_full(now));
-        self.signals.shrink_to(2 * self.signals.len());
+        self.signals.prune(now);
+        self.parcels.prune(now);
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::base::ids::MemberIdExt as _;
 
@@ -91,6 +109,6 @@ mod tests {
         );
         assert!(limits.admit_signal(MemberId::from_raw(299), later));
         limits.prune(later + Duration::from_secs(8));
-        assert_eq!(limits.signals.capacity(), 0);
+        assert_eq!(limits.signals.0.capacity(), 0);
     }
 }

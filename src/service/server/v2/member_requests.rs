@@ -11,7 +11,7 @@ use crate::{
         limits::{MEMBER_REQUEST_RATE, PEERS_RATE},
         runtime,
     },
-    registry::{KeyBinding, Serial},
+    registry::{AddressedSignal, KeyBinding, Serial},
     server::session::{Next, Session},
     wire::v2::ServerMessage,
 };
@@ -50,6 +50,25 @@ impl Session {
             "unknown"
         };
         self.server.metrics.member_signals.with_label_values(&[outcome]).inc();
+        Next::Continue
+    }
+
+    pub(super) fn forward_parcel(&self, to: MemberId, data: &str, state: &mut V2Session) -> Next {
+        let (router, now) = (self.server.signals.as_ref(), clock::now());
+        let is_routed = || {
+            let (to, data) = (Serial(to.number()), AddressedSignal::mark_parcel(data));
+            router.is_some_and(|it| it.forward_to_member(self.session(), to, data))
+        };
+        let outcome = if !state.member_limits().admit_parcel(to, now) {
+            "rate"
+        } else if !self.server.parcels.admit(self.permit.from(), now) {
+            "busy"
+        } else if is_routed() {
+            "accepted"
+        } else {
+            "unknown"
+        };
+        self.server.metrics.parcels.with_label_values(&[outcome]).inc();
         Next::Continue
     }
 

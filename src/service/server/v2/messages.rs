@@ -3,6 +3,7 @@
 use crate::{
     base::{
         ids::{MemberId, MemberIdExt as _},
+        keys::MemberKey,
         runtime,
     },
     registry::{CloseReason, LinkedBy, Notification, PartnerUpdate, Profile, Refusal},
@@ -86,13 +87,16 @@ fn taken_over() -> ErrorReply {
     error_reply(Code::TakenOver, Some("seq"), text)
 }
 
-/// Encodes a notification as one line.
-pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
+/// Encodes a notification as one line. `signing` is the key of a partner that it introduces.
+pub(in crate::server) fn encode(
+    notification: &Notification,
+    signing: Option<MemberKey>,
+) -> Vec<u8> {
     let message = match notification {
         Notification::Alone { part, link, why } => {
             ServerMessage::None { part: *part, link: link.0, why: why.as_str() }
         }
-        Notification::Partner(partner) => return encode_partner(partner),
+        Notification::Partner(partner) => return encode_partner(partner, signing),
         Notification::Status(chain) => ServerMessage::Status {
             clients: chain.clients,
             waiting: chain.asks,
@@ -109,7 +113,10 @@ pub(in crate::server) fn encode(notification: &Notification) -> Vec<u8> {
     message.encode()
 }
 
-fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) -> Vec<u8> {
+fn encode_partner(
+    PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate,
+    signing: Option<MemberKey>,
+) -> Vec<u8> {
     let of_none = Profile::default();
     let profile = peer.as_ref().map_or(&of_none, |(_, profile)| profile);
     let message = IntroducedPeer {
@@ -125,6 +132,7 @@ fn encode_partner(PartnerUpdate { part, ip, link, by, peer }: &PartnerUpdate) ->
         key: &profile.key,
         data: &profile.data,
         ice: profile.has_ice,
+        signing,
     };
     ServerMessage::Connect(message).encode()
 }

@@ -413,6 +413,7 @@ impl Session {
             Request::MemberSignal { node, data } => {
                 return self.forward_to_member(node, data, state.member_limits());
             }
+            Request::Parcel { node, data } => return self.forward_parcel(node, &data, state),
             Request::MemberRelay { node } => {
                 return self.send_member_grant(node, state.member_limits()).await;
             }

@@ -98,9 +98,12 @@ pub(super) enum RequestLimit {
 impl RequestLimit {
     pub(super) fn of(request: &ClientMessage) -> Self {
         use ClientMessage::{
-            Close, Keys, MemberRelay, MemberSignal, Peers, Remove, SetData, SetState, Signal,
+            Close, Keys, MemberRelay, MemberSignal, Parcel, Peers, Remove, SetData, SetState,
+            Signal,
         };
-        if let Keys { .. } | Peers | MemberSignal { .. } | MemberRelay { .. } = request {
+        if let Keys { .. } | Peers | MemberSignal { .. } | MemberRelay { .. } | Parcel { .. } =
+            request
+        {
             Self::Members
         } else if let Signal { .. }
         | SetData { .. }

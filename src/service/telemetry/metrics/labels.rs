@@ -180,6 +180,10 @@ impl Metrics {
             ),
             (&self.peer_samples, &["answered", "off", "rate", "unavailable"]),
             (&self.member_signals, &["accepted", "delivered", "rate", "slow_reader", "unknown"]),
+            (
+                &self.parcels,
+                &["accepted", "busy", "delivered", "rate", "slow_reader", "unknown", "unwanted"],
+            ),
             (&self.v2_paths, &["direct", "relayed"]),
             (&self.made_room, &["answer", "client", "peer", "state", "wait"]),
             (&self.emnet_asks, &["found", "limited", "missed"]),

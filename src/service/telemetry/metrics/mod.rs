@@ -310,7 +310,7 @@ metrics! {
     /// Nodes that the registry remembers as replaced by a newer node of the same exclusive user. It
     /// remembers at most 100,000.
     replaced_nodes: IntGauge = "emnetchain_replaced_nodes";
-    /// Requests about other members (KEYS, PEERS, and SIGNAL or RELAY addressed to a member), by
+    /// Requests about other members (KEYS, PEERS, PARCEL, and SIGNAL or RELAY to a member), by
     /// outcome: accepted, or rate (dropped by the rate limit that these requests share in each
     /// session).
     member_requests: IntCounterVec = "emnetchain_member_requests_total" ["outcome"];
@@ -329,8 +329,17 @@ metrics! {
     /// slow_reader (dropped because the recipient is not reading). Signals that are lost between
     /// instances count as congested in `emnetchain_v2_signals_total`.
     member_signals: IntCounterVec = "emnetchain_member_signals_total" ["outcome"];
-    /// Bytes of signals between members that are queued because the recipient's socket is full.
-    /// Above 16 MiB, the instance queues only one signal for each recipient.
+    /// Parcels, which carry a newcomer's first messages until its link is up, by outcome. A dropped
+    /// parcel only delays those messages. The sender's instance counts accepted, rate (too many to
+    /// one member, or too many recipients), busy (too many from one source, or from all clients) or
+    /// unknown (the recipient is not in the room, or has no session). The recipient's instance
+    /// counts delivered, slow_reader (the recipient is not reading) or unwanted (its library is too
+    /// old). Parcels that are lost between instances count as congested in
+    /// `emnetchain_v2_signals_total`.
+    parcels: IntCounterVec = "emnetchain_parcels_total" ["outcome"];
+    /// Bytes of parcels and of signals between members that are queued because the recipient's
+    /// socket is full. Above 4 MiB, the instance drops parcels. Above 16 MiB, it queues only one
+    /// signal for each recipient.
     member_signal_backlog: IntGauge = "emnetchain_member_signal_backlog_bytes";
     /// Sessions that this instance closed because it had no quorum or needed their connection
     /// slots. The clients still count as connected until they have had the resume grace period to

@@ -67,7 +67,7 @@ use crate::{
     client::{core::channel::LinkId, node_event::NodeEvent},
     wire::{
         certificate::MemberCertificate,
-        delivery::{ControlFrame, EntryFrame, LogOffset, MessageKind, MessageLogId},
+        delivery::{ControlFrame, EntryFrame, LogOffset, MessageChunk, MessageKind, MessageLogId},
         direct::LogLength,
         farewell::FarewellNews,
         presence::{PresenceReply, PresenceRequest},
@@ -252,6 +252,10 @@ impl ChainLogs {
             self.sender.restart_ack_timeout(self.now);
         }
         self.apply(|logs, view| logs.store.refresh_all(view));
+        // A new neighbour's first frames may confirm the messages of a parcel.
+        if self.sender.is_next_copied(&self.store) {
+            self.admit();
+        }
     }
 }
 
@@ -371,6 +375,23 @@ impl ChainLogs {
 
     pub(crate) fn accepted(&self) -> LogLength {
         self.sender.accepted(&self.store)
+    }
+
+    /// Returns how many whole messages this node's log has, without the queued messages.
+    pub(crate) fn own_length(&self) -> LogLength {
+        LogLength(self.store.own().end.message())
+    }
+
+    pub(crate) fn own_message(
+        &self,
+        number: u64,
+        longest: usize,
+    ) -> Option<(LocalTime, MessageChunk)> {
+        self.sender.message(number, longest, &self.store, self.now)
+    }
+
+    pub(crate) fn note_copied(&mut self, count: u64) {
+        self.sender.note_copied(count);
     }
 
     /// Returns how many messages of this node's log are stable.
@@ -515,6 +536,10 @@ impl ChainLogs {
         });
         self.append_bypassed(frame.log);
         is_kept
+    }
+
+    pub(crate) fn skip_early(&mut self, id: MessageLogId, end: LogOffset, date: LocalTime) {
+        self.apply(|logs, view| logs.receiver.skip_early(id, end, date, &mut logs.store, view));
     }
 
     /// Appends the entries that the mesh or a tree has brought, as far as they continue their log.

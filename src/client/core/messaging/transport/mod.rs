@@ -7,6 +7,7 @@
 //! | [`uplink`] | how many copies of a broadcast this node sends itself |
 //! | [`mesh`] | in a small room, which members get those copies from the sender |
 //! | [`tree`] | otherwise, on which links a node passes a broadcast on |
+//! | [`parcels`] | which messages travel through the service until a newcomer's link is up |
 //!
 //! # Invariants
 //!
@@ -17,6 +18,7 @@
 
 mod lookup;
 mod mesh;
+mod parcels;
 mod peers;
 mod tree;
 mod uplink;
@@ -26,6 +28,7 @@ use std::sync::Arc;
 use self::{
     lookup::KeyLookups,
     mesh::MeshState,
+    parcels::ParcelAddressees,
     peers::PeerStates,
     tree::BroadcastTrees,
     uplink::{UplinkBudget, UplinkSample},
@@ -67,6 +70,7 @@ pub(super) struct MessageTransport {
     pub(super) keyring: Keyring,
     pub(super) peers: PeerStates,
     pub(super) lookups: KeyLookups,
+    pub(super) parcels: ParcelAddressees,
     pub(super) mesh: MeshState,
     pub(super) trees: BroadcastTrees,
     pub(super) uplink: UplinkBudget,

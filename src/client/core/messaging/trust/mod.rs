@@ -4,6 +4,7 @@
 //!
 //! - [`batch`]: signatures of log entries.
 //! - [`seal`]: envelopes that only their recipient can open.
+//! - [`parcel`]: both, for the messages that travel through the service.
 //! - [`listed`]: the keys in the member list, which are sealed for if no certificate is known.
 //! - [`datagram`]: signatures of unreliable broadcasts, and protection against their replay.
 //!
@@ -16,6 +17,7 @@
 mod batch;
 mod datagram;
 mod listed;
+mod parcel;
 mod seal;
 #[cfg(test)]
 mod tests;

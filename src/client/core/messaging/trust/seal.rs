@@ -35,12 +35,13 @@ const PAIRS_MAX: TableBound = TableBound::new(1024, 3);
 
 const EXPORT_CONTEXT: &[u8] = b"key";
 
-/// Whether an envelope holds a reliable or an unreliable message. The value is authenticated, so
-/// that a forwarder cannot replay one kind as the other.
+/// What an envelope holds. The value is authenticated, so that neither a forwarder nor the service
+/// can replay one kind as another.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum SealPurpose {
     Reliable = 1,
     Unreliable = 2,
+    Parcel = 3,
 }
 
 #[derive(Debug)]
@@ -84,7 +85,18 @@ impl Keyring {
         message: &[u8],
         now: LocalTime,
     ) -> Option<Vec<u8>> {
-        let recipient = self.key_of(to)?;
+        self.seal_with((to, self.key_of(to)?), purpose, order, message, now)
+    }
+
+    /// Like [`Self::seal`], for a recipient whose key the caller has.
+    pub(super) fn seal_with(
+        &mut self,
+        (to, recipient): (MemberId, MemberKey),
+        purpose: SealPurpose,
+        order: MessageOrder,
+        message: &[u8],
+        now: LocalTime,
+    ) -> Option<Vec<u8>> {
         let time = self.clock.latest(now);
         if self.seals.sending.get(&to).is_none_or(|known| known.recipient != recipient) {
             let key = self.encapsulate(to, recipient)?;

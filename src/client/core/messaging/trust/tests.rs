@@ -175,6 +175,28 @@ fn is_too_old(time: u64, start: u64) -> bool {
 }
 
 #[test]
+fn a_parcel_needs_its_senders_signature_and_a_certificate_of_this_room() {
+    let (mut sender, mut addressee) = pair();
+    let to = (MemberId::from_raw(2), addressee.own_key());
+    let messages = vec![(0, signed_entry(&sender).0.chunk.unwrap())];
+    let sealed = sender.seal_parcel(to, (0, 0), messages.clone(), NOW).unwrap();
+    assert!(addressee.open(SealPurpose::Reliable, sealed.clone()).is_none());
+    let (mut parcel, proof) = addressee.open_parcel(sealed).unwrap();
+    assert_eq!((&parcel.messages, Some(&proof.signer)), (&messages, sender.own()));
+
+    let mut seal = |from: &mut Keyring, bytes: &[u8]| {
+        let sealed = from.seal_with(to, SealPurpose::Parcel, MessageOrder::default(), bytes, NOW);
+        addressee.open_parcel(sealed.unwrap()).is_some()
+    };
+    assert!(seal(&mut sender, &parcel.encode()));
+    assert!(!seal(&mut process("a", 3, 0), &parcel.encode()), "another member");
+    parcel.first = 1;
+    assert!(!seal(&mut sender, &parcel.encode()), "another position");
+    let foreign = process("b", 1, 0).seal_parcel(to, (0, 0), messages, NOW).unwrap();
+    assert!(addressee.open_parcel(foreign).is_none());
+}
+
+#[test]
 fn a_sender_does_not_stay_ahead_of_a_service_that_has_lost_time() {
     let mut sender = process("a", 1, 0);
     sender.handle_pong(reading(7000, 7000));

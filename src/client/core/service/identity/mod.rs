@@ -6,6 +6,8 @@ mod tests;
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
+
 use super::{ServiceClient, ServiceEvent};
 use crate::{
     base::{
@@ -37,6 +39,9 @@ const REQUEST_BURST: u32 = MEMBER_REQUEST_RATE.1 / 4 * 3;
 pub(super) struct SessionIdentity {
     keys: Arc<NodeKeys>,
     has_direct_links: bool,
+    /// Whether the node asks for parcels, and whether the last WELCOME has agreed.
+    wants_parcels: bool,
+    has_parcels: bool,
     /// The grace that the node asks for.
     grace_ms: u16,
     /// When each unanswered CONNECT of this connection was made, oldest first.
@@ -60,6 +65,8 @@ impl SessionIdentity {
         Self {
             keys,
             has_direct_links,
+            wants_parcels: false,
+            has_parcels: false,
             grace_ms: u16::try_from(grace.as_millis()).unwrap_or(u16::MAX),
             requested_at: VecDeque::new(),
             first_token: None,
@@ -75,6 +82,11 @@ impl SessionIdentity {
         if let Some(token) = self.first_token.take() {
             credentials.access_token = token;
         }
+    }
+
+    /// Returns whether a token waits for the next connection.
+    pub(super) fn has_first_token(&self) -> bool {
+        self.first_token.is_some()
     }
 
     /// Turns a TOO_LARGE that the access token has caused into a refusal of that token, which a
@@ -101,6 +113,7 @@ impl ServiceClient {
         let mut identify =
             credentials.identify(seq, keys.public, *has_direct_links, |it| keys.sign(it));
         identify.grace_ms = self.identity.grace_ms;
+        identify.has_parcels = self.identity.wants_parcels;
         identify.is_newcomer = !self.session.was_established
             && ChainName::parse(&credentials.chain).is_some_and(|it| it.seats().is_some());
         self.identity.requested_at.push_back(self.now);
@@ -125,6 +138,7 @@ impl ServiceClient {
     pub(super) fn take_certificate(&mut self, welcome: Welcome<'_>) -> Option<Certified> {
         let requested_at = self.identity.requested_at.pop_front()?;
         let (chain, issuer, certificate) = (welcome.chain, welcome.issuer?, welcome.certificate?);
+        self.identity.has_parcels = welcome.parcels;
         let is_valid = certificate.member == welcome.node
             && certificate.keys == self.identity.keys.public
             && certificate.is_issued_by(issuer, chain);
@@ -159,6 +173,30 @@ impl ServiceClient {
             }
             LinkRequest::Relay => self.send_paced(&ClientMessage::MemberRelay { node: to }),
             LinkRequest::Path(_) => {}
+        }
+    }
+
+    /// Asks the service for parcels, which only a node with messaging can use.
+    pub(crate) fn with_parcels(mut self) -> Self {
+        self.identity.wants_parcels = true;
+        self
+    }
+
+    /// Returns whether the session passes on parcels. An instance that does not know them would
+    /// count them against the session's own messages.
+    pub(crate) fn takes_parcels(&self) -> bool {
+        self.is_established() && self.identity.has_parcels
+    }
+
+    /// Sends a sealed parcel to a member. It may be lost.
+    pub(crate) fn send_parcel(&mut self, to: MemberId, sealed: &[u8]) {
+        let data = BASE64_URL_SAFE_NO_PAD.encode(sealed);
+        self.send_paced(&ClientMessage::Parcel { node: to, data });
+    }
+
+    pub(super) fn handle_parcel(&mut self, data: &str) {
+        if let Ok(sealed) = BASE64_URL_SAFE_NO_PAD.decode(data) {
+            self.emit(ServiceEvent::Parcel(sealed));
         }
     }
 

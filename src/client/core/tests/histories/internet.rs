@@ -137,6 +137,11 @@ pub(crate) struct Internet {
     /// The machine of each process.
     machines: Vec<char>,
     pub(crate) paths: DirectPaths,
+    /// See [`Act::Signals`](super::guarantees::script::Act::Signals).
+    pub(crate) signal_fault_rate: u64,
+    /// Whether a connection that is opened ahead of its request is dialled only with that request.
+    pub(crate) dials_late: bool,
+    undialled: BTreeSet<(usize, ConnectionId)>,
     /// When a socket behind a firewall last sent to an address.
     pinholes: BTreeMap<[SocketAddr; 2], Millis>,
     /// Counts the datagrams that have reached a firewall before it was ever opened for them.
@@ -185,6 +190,9 @@ impl Internet {
             lines: BTreeMap::new(),
             machines: Vec::new(),
             paths: DirectPaths::default(),
+            signal_fault_rate: 0,
+            dials_late: false,
+            undialled: BTreeSet::new(),
             pinholes: BTreeMap::new(),
             early_arrivals: 0,
             alternatives: Alternatives::None,
@@ -257,17 +265,9 @@ impl Internet {
 
     pub(crate) fn execute(&mut self, life: usize, action: Action) {
         match action {
-            Action::Connect { connection, request, .. } => {
-                let Some(time) = self.dial(life, Stream::Session(connection), 1) else {
-                    return;
-                };
-                let (at, handshake) = ((SERVICE, 8081).into(), Duration::from_millis(time));
-                let (name, alternatives) = (SERVICE.to_string(), self.alternatives);
-                let input = Input::Connected { connection, at, name, alternatives, handshake };
-                self.deliver(self.now + time, life, Arrival::Input(input));
-                if !request.is_empty() {
-                    self.execute(life, Action::Write { connection, request });
-                }
+            Action::Connect { connection, request, .. } => self.connect(life, connection, request),
+            Action::Write { connection, request } if self.undialled.remove(&(life, connection)) => {
+                self.connect(life, connection, request);
             }
             Action::Write { connection, request } => {
                 let transit = Transit::Request(connection, request);
@@ -315,6 +315,21 @@ impl Internet {
             | Action::Emit(_)
             | Action::AnswerCall { .. }
             | Action::AnswerQuery { .. } => panic!("nothing calls for {action:?}"),
+        }
+    }
+
+    fn connect(&mut self, life: usize, connection: ConnectionId, request: String) {
+        if self.dials_late && request.is_empty() {
+            self.undialled.insert((life, connection));
+            return;
+        }
+        let Some(time) = self.dial(life, Stream::Session(connection), 1) else { return };
+        let (at, handshake) = ((SERVICE, 8081).into(), Duration::from_millis(time));
+        let (name, alternatives) = (SERVICE.to_string(), self.alternatives);
+        let input = Input::Connected { connection, at, name, alternatives, handshake };
+        self.deliver(self.now + time, life, Arrival::Input(input));
+        if !request.is_empty() {
+            self.execute(life, Action::Write { connection, request });
         }
     }
 
@@ -563,10 +578,34 @@ impl Internet {
         if self.now < until && request.contains("\"SIGNAL\"") {
             return self.schedule(until, life, Transit::Request(connection, request));
         }
+        if !self.passes_signal(life, connection, &request) {
+            return;
+        }
         log::debug!(now = self.now, from = %self.machines[life], "{}", request.trim_end());
         let ip = self.address(life, Part::Tail).ip();
         let answers = self.service.serve((life, connection), ip, &request);
         self.answer(answers);
+    }
+
+    /// Loses, repeats or delays a signal or a parcel. Returns whether the request is served now.
+    fn passes_signal(&mut self, life: usize, connection: ConnectionId, request: &str) -> bool {
+        let (share, delays): (u64, &[Millis]) = if request.contains("\"PARCEL\"") {
+            (10, &[5, 50, 300, 600, 900, 2 * SECOND, 5 * SECOND])
+        } else {
+            (request.contains("\"SIGNAL\"").into(), &[5, 50, 150])
+        };
+        let per_mille = share * self.signal_fault_rate;
+        let chance = &mut self.line_of(life).chance;
+        if per_mille == 0 || chance.next() % 1000 >= 3 * per_mille {
+            return true;
+        }
+        let (passes, comes_later) = chance.pick(&[(false, false), (true, true), (false, true)]);
+        let delay = chance.pick(delays);
+        if comes_later {
+            let transit = Transit::Request(connection, request.to_owned());
+            self.schedule(self.now + delay, life, transit);
+        }
+        passes
     }
 
     fn answer(&mut self, answers: Vec<Answer>) {

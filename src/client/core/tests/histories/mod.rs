@@ -86,7 +86,7 @@ fn search(seeds: Range<u64>) {
     let (mut failures, mut kinds) = (0, BTreeMap::<Breach, usize>::new());
     let mut counts = Default::default();
     for seed in seeds.clone() {
-        let found = violations(&Script::random_old(seed), Some(&mut counts));
+        let found = violations(&Script::random_with_greetings(seed), Some(&mut counts));
         failures += usize::from(!found.is_empty());
         for violation @ Violation { breach, .. } in &found {
             eprintln!("seed {seed}: {violation}");
@@ -95,7 +95,8 @@ fn search(seeds: Range<u64>) {
             if *count <= examples {
                 let find =
                     |it: &Script| violations(it, None).into_iter().find(|it| it.breach == *breach);
-                let short = shrink(Script::random_old(seed), |script| find(script).is_some());
+                let short =
+                    shrink(Script::random_with_greetings(seed), |script| find(script).is_some());
                 eprintln!("  EMNETCHAIN_HISTORY='{short}'\n  {}", find(&short).unwrap());
             }
         }
@@ -112,7 +113,8 @@ fn random_histories_keep_the_guarantees() {
         let logs = tracing_subscriber::fmt().with_env_filter(filter).with_test_writer();
         let _logs =
             tracing::subscriber::set_default(logs.without_time().with_target(false).finish());
-        let script = text.parse().map_or_else(|_| Script::parse(&text), Script::random_old);
+        let script =
+            text.parse().map_or_else(|_| Script::parse(&text), Script::random_with_greetings);
         let record = expect_kept(&script).record;
         return eprintln!("{record}excuses: {:?}", Oracle::new(&record).needed_excuses());
     }

@@ -1,4 +1,5 @@
-//! Early entries: messages that a shortcut has brought before the chain did.
+//! Early entries: messages that a shortcut or a parcel has brought before the chain did. A parcel
+//! may also bring a hole, for the start of a log that predates this process.
 //!
 //! The receiver delivers them from this buffer, and they normally never enter the log from here. If
 //! they did, two neighbours would both forward them, and each link would carry them in both
@@ -87,10 +88,14 @@ impl EarlyEntries {
         if self.sweep_at.is_none_or(|at| view.now < at) {
             return;
         }
-        for ((id, position), EarlyEntry { entry, arrived_at, served }) in
+        for ((id, _), EarlyEntry { mut entry, arrived_at, served }) in
             std::mem::take(&mut self.waiting)
         {
             let end = store.open(id, view).end;
+            if entry.chunk.is_none() && entry.span.contains(&end) {
+                entry.span.start = end;
+            }
+            let position = entry.span.start;
             self.bytes -= entry.cost();
             if position == end && arrived_at + TRANSIT_TIME <= view.now {
                 // If the sender crashed while the chain was broken, this may be the only copy left.

@@ -33,7 +33,7 @@ use crate::{
         log,
     },
     wire::{
-        delivery::{EntryFrame, LogOffset, MessageKind, MessageLogId},
+        delivery::{EntryFrame, HoleCause, LogOffset, MessageKind, MessageLogId},
         direct::LogLength,
     },
 };
@@ -273,6 +273,31 @@ impl LogReceiver {
         is_kept
     }
 
+    /// Skips the messages of a log before `end`, because their sender has shown that the newest has
+    /// this date, which predates the process. A log that has begun to arrive needs no such help.
+    pub(super) fn skip_early(
+        &mut self,
+        id: MessageLogId,
+        end: LogOffset,
+        date: LocalTime,
+        store: &mut MessageStore,
+        view: &NodeView,
+    ) {
+        let start = LogOffset::default();
+        let cause = HoleCause::Omitted;
+        let hole = StoredEntry { cause, ..StoredEntry::hole(start..end, date, false) };
+        let is_new = store.open(id, view).end == start
+            && self.next_position(id, store) == start
+            && self.early.get(id, start).is_none();
+        if is_new && id != view.own_log && self.early.has_room_for(&hole) {
+            let positions = self.positions.entry(id).or_default();
+            positions.delivered_early = end;
+            positions.unowed_until = positions.unowed_until.max(end.message());
+            // Without the hole, the later entries could not enter the log if their sender crashes.
+            self.early.insert(id, hole, None, view.now);
+        }
+    }
+
     /// Removes the early entry that continues a log, if the chain is not going to bring it.
     pub(super) fn take_bypassed(
         &mut self,
@@ -393,8 +418,12 @@ impl LogReceiver {
     /// Marks the chain's copies of entries as delivered if a shortcut has delivered them already.
     fn skip_delivered_early(&self, id: MessageLogId, store: &mut MessageStore, view: &NodeView) {
         let Some(log) = store.get(id) else { return };
-        let reached = self.positions_in(id).delivered_early.min(log.end);
+        let ReadPositions { delivered_early, unowed_until, .. } = self.positions_in(id);
+        let reached = delivered_early.min(log.end);
         if log.delivered < reached {
+            // Skipped messages get no receipt, even if the dates of these copies make them owed.
+            let skipped = LogOffset::of_message(unowed_until.min(reached.message()));
+            store.mark_delivered(id, skipped.max(log.delivered), None);
             store.mark_delivered(id, reached, view.id.filter(|_| view.is_receiving));
             store.refresh(id, view);
         }

@@ -62,6 +62,12 @@ impl WaitingMessage {
     pub(crate) fn cost(&self) -> usize {
         self.bytes.len() + ENTRY_OVERHEAD_BYTES
     }
+
+    /// Returns the date with which the message would reach a neighbour now.
+    fn date(&self, now: LocalTime) -> LocalTime {
+        let is_fresh = now < self.since + LINK_DELIVERY_TIMEOUT;
+        if self.is_for_newcomer && is_fresh { now } else { self.since }
+    }
 }
 
 /// The state of the messages that this node sends through its log.
@@ -79,6 +85,9 @@ pub(super) struct LogSender {
     shared_until: LogOffset,
     /// The entries of this node's log before this position have been signed.
     signed_until: LogOffset,
+    /// A member may have had the messages below this number in a parcel. If they are still queued,
+    /// they are never dropped, because the flush would report that they have not arrived.
+    copied_until: u64,
     /// Since when the node has had no neighbour and has expected none. `None` while it has a
     /// neighbour or is waiting for one.
     alone_since: Option<LocalTime>,
@@ -98,6 +107,37 @@ impl LogSender {
     /// Returns the length that this node's log will have once all queued messages are in it.
     pub(super) fn accepted(&self, store: &MessageStore) -> LogLength {
         LogLength(store.own().end.message() + self.queue.len() as u64)
+    }
+
+    /// Returns the date and the only chunk of a logged or queued message, unless it has more than
+    /// `longest` bytes or is no longer kept.
+    pub(super) fn message(
+        &self,
+        number: u64,
+        longest: usize,
+        store: &MessageStore,
+        now: LocalTime,
+    ) -> Option<(LocalTime, MessageChunk)> {
+        let Some(index) = number.checked_sub(store.own().end.message()) else {
+            let entry = store.own().entry_at(LogOffset::of_message(number))?;
+            let chunk =
+                entry.chunk.filter(|it| it.length <= longest && it.length == it.bytes.len());
+            return Some((entry.date, chunk?));
+        };
+        let queued = self.queue.get(index as usize).filter(|it| it.bytes.len() <= longest)?;
+        let WaitingMessage { to, kind, ref bytes, .. } = *queued;
+        let (length, bytes) = (bytes.len(), bytes[..].into());
+        Some((queued.date(now), MessageChunk { to, kind, length, bytes, ..Default::default() }))
+    }
+
+    /// Notes that the first `count` messages may have reached a member in parcels.
+    pub(super) fn note_copied(&mut self, count: u64) {
+        self.copied_until = self.copied_until.max(count);
+    }
+
+    /// Returns whether the oldest queued message has left in a parcel.
+    pub(super) fn is_next_copied(&self, store: &MessageStore) -> bool {
+        store.own().end.message() < self.copied_until
     }
 
     /// Returns until when long addressed messages are sent only towards their recipients. If
@@ -192,11 +232,9 @@ impl LogSender {
         }
         while view.has_neighbour()
             && let Some(message) = self.queue.front()
-            && self.flow.may_append(store, view)
+            && (self.is_next_copied(store) || self.flow.may_append(store, view))
         {
-            let is_fresh = view.now < message.since + LINK_DELIVERY_TIMEOUT;
-            let date = if message.is_for_newcomer && is_fresh { view.now } else { message.since };
-            self.append_next_chunk(date, store, view);
+            self.append_next_chunk(message.date(view.now), store, view);
         }
     }
 
@@ -287,6 +325,7 @@ impl LogSender {
         let claimants = audience.claimants(since, view);
         if matches!(claimants, Claimants::Nobody | Claimants::Unknown)
             && kind != MessageKind::Barrier
+            && !self.is_next_copied(store)
         {
             return self.drop_oldest(store, view);
         }
@@ -477,7 +516,8 @@ impl LogSender {
         view: &NodeView,
     ) {
         while let Some(message) = self.queue.front() {
-            if audience.claimants(message.since, view) == Claimants::Absent {
+            let is_claimed = audience.claimants(message.since, view) == Claimants::Absent;
+            if is_claimed || self.is_next_copied(store) {
                 self.retire_oldest(store, audience, view);
             } else {
                 self.drop_oldest(store, view);
