@@ -7,7 +7,7 @@ use crate::registry::Applied;
 /// the update that announces its link.
 pub(crate) fn dispatch_outcome(outcome: &Applied, outbox: &Outbox, members: &MemberLists) {
     outbox.record_refusals(&outcome.refusals);
-    outbox.dispatch_certified(&outcome.effects, &outcome.certifications);
+    outbox.dispatch_with_keys(&outcome.effects, &outcome.certifications, &outcome.introduced_keys);
     outbox.dispatch(&outcome.deferred);
     members.publish(&outcome.member_changes, &outcome.room_changes);
 }

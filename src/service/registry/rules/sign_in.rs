@@ -532,6 +532,7 @@ impl Registry {
             }
             (None, None) => return,
         };
+        self.note_introduced_key(&news);
         self.tell(session, Message::News(news), then);
     }
 
