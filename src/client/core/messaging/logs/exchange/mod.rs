@@ -561,9 +561,12 @@ impl NeighbourExchange {
         let log = store
             .get(id)
             .filter(|log| self.part == Part::Tail && log.acked[Part::Tail] == start)?;
-        let is_for_this_side = |it: &StoredEntry| it.toward.is_none_or(|part| part == self.part);
-        let entry =
-            log.entry_at(self.sent(id)).filter(|it| it.chunk.is_some() && is_for_this_side(it))?;
+        let entry = log.entry_at(self.sent(id)).filter(|entry| {
+            // An old entry may predate the neighbour, if this node has returned from an absence.
+            entry.chunk.is_some()
+                && view.now < entry.sent_at + REPAIR_TIME
+                && entry.toward.is_none_or(|part| part == self.part)
+        })?;
         self.changed.insert(id);
         self.cursor(id).sent = entry.span.end;
         Some(log.frame_of(id, entry, view))
