@@ -1,6 +1,6 @@
 //! Mixed versions with real processes: instances of an older and of a newer version side by side,
 //! under load, before, during and after the rules are raised. The newer version is the made-up
-//! version 17 of the feature `test-rules`; an environment variable, which only builds with that
+//! version 18 of the feature `test-rules`; an environment variable, which only builds with that
 //! feature have, makes a process the older one.
 //!
 //! `cargo test --features test-rules --test cluster upgrade::`
@@ -17,8 +17,8 @@ use crate::support::{
     operator,
 };
 
-/// The wrapper command that limits a process to rules version 16.
-const OLDER: [&str; 2] = ["/usr/bin/env", "EMNETCHAIN_TEST_RULES=16"];
+/// The wrapper command that limits a process to rules version 17.
+const OLDER: [&str; 2] = ["/usr/bin/env", "EMNETCHAIN_TEST_RULES=17"];
 
 fn older(dir: &Path, arguments: Vec<String>) -> Result<Service, (ExitStatus, String)> {
     Service::try_start_through(&OLDER, dir, arguments)
@@ -51,7 +51,7 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
     load.wait_for(10);
     let (done, said) = operate(cluster.at(2), &["upgrade"]);
     assert!(
-        done && said.contains("version 16 is in force, and no instance knows a newer"),
+        done && said.contains("version 17 is in force, and no instance knows a newer"),
         "{said}"
     );
 
@@ -64,15 +64,15 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
         cluster.start_these(&[id]);
         compare(&cluster, &load);
         load.wait_for(5);
-        assert_eq!(rules(&cluster), 16, "no instance raised them");
+        assert_eq!(rules(&cluster), 17, "no instance raised them");
         if id < 3 {
             let refused = || {
                 let (done, said) = operate(cluster.at(1), &["upgrade"]);
                 assert!(!done, "{said}");
-                said.contains("version 17 is not raised, version 16 stays in force").then_some(said)
+                said.contains("version 18 is not raised, version 17 stays in force").then_some(said)
             };
             let said = eventually("the older ones are named", refused);
-            assert!(said.contains("instance 3 (") && said.contains("up to 16: install"), "{said}");
+            assert!(said.contains("instance 3 (") && said.contains("up to 17: install"), "{said}");
         }
     }
 
@@ -81,11 +81,11 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
         done.then_some(said)
     };
     let said = eventually("the rules are raised", raise);
-    assert!(said.contains("rules version 17 is in force now, version 16 was before"), "{said}");
-    eventually("all apply by them", || (rules(&cluster) == 17).then_some(()));
+    assert!(said.contains("rules version 18 is in force now, version 17 was before"), "{said}");
+    eventually("all apply by them", || (rules(&cluster) == 18).then_some(()));
     load.wait_for(10);
     let (_, said) = operate(cluster.at(1), &["status"]);
-    assert!(said.contains("rules     version 17; this instance knows versions up to 17"), "{said}");
+    assert!(said.contains("rules     version 18; this instance knows versions up to 18"), "{said}");
 
     // The older version now refuses to start, but the newer version runs on the same directory.
     assert_eq!(cluster.take(3).stop().code(), Some(0));
@@ -95,7 +95,7 @@ fn three_instances_are_upgraded_under_load_and_the_rules_raised() {
         Ok(mut service) => (service.wait(), service.log()),
     };
     assert_eq!(status.code(), Some(78), "{log}");
-    assert!(log.contains("rules version 17") && log.contains("versions up to 16"), "{log}");
+    assert!(log.contains("rules version 18") && log.contains("versions up to 17"), "{log}");
     assert!(log.contains("install a newer EMNetChain"), "{log}");
     cluster.start_these(&[3]);
     cluster.wait_ready();
@@ -113,10 +113,10 @@ fn the_leader_raises_the_rules_automatically_after_a_delay() {
     let status = |service: &Service| operator::read_status(service, "/status");
     eventually("it serves", || (service.get("/readyz").0 == 200).then_some(()));
     assert_eq!((status(&service)["rules"].clone(), status(&service)["newest_rules"].clone()), {
-        (serde_json::json!(16), serde_json::json!(16))
+        (serde_json::json!(17), serde_json::json!(17))
     });
     service.stop();
     let service = Service::try_start_through(&hurried, &dir.path().join("1"), Vec::new()).unwrap();
-    eventually("they are raised", || (status(&service)["rules"] == 17).then_some(()));
+    eventually("they are raised", || (status(&service)["rules"] == 18).then_some(()));
     service.expect_log("the cluster has upgraded to rules version");
 }

@@ -62,7 +62,7 @@ impl Cluster {
         // share that connection. So first send a request that every release knows: if it needs a
         // new connection, the handshake reveals what the instance supports now.
         self.network.ask(id, member, AskDigests, SEARCH_TIMEOUT).await.map_err(late)?;
-        if self.newest_rules(id) < Some(Rules::V16) {
+        if self.newest_rules(id) < Some(Rules::V17) {
             return Err(Unanswered::OldRelease);
         }
         let question = AskRefusals(text.to_owned());

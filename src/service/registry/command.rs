@@ -216,9 +216,9 @@ pub enum Command {
     /// Protocol 2's FAREWELL: a node that is ending names the messages that it holds.
     #[serde(with = "crate::base::codec::Only::<15>")]
     Farewell(Box<Farewell>),
-    /// Increments a counter of the test-only rules version 17.
+    /// Increments a counter of the test-only rules version 18.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "crate::base::codec::Only::<17>")]
+    #[serde(with = "crate::base::codec::Only::<18>")]
     Mark(super::Mark),
 }
 
@@ -284,7 +284,7 @@ impl Command {
     pub fn rules(&self) -> Rules {
         #[cfg(feature = "test-rules")]
         if matches!(self, Self::Mark(_)) {
-            return Rules(17);
+            return Rules(18);
         }
         if matches!(self, Self::Farewell(_)) {
             return Rules::V15;

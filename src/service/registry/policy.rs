@@ -112,6 +112,8 @@ impl Rules {
     /// Keeps the seats of live players through a restore, matches newcomers with members that are
     /// present, and offers a seat that a removal has freed.
     pub const V16: Self = Self(16);
+    /// Leaves a disconnected member its time to resume, however soon it is reported.
+    pub const V17: Self = Self(17);
     /// The newest version that this binary can apply.
     pub const NEWEST: Self = Self(codec::NEWEST);
 }
@@ -178,6 +180,8 @@ changes! {
     matches_present_members: V16,
     /// Offers a room that remembers a removal, except to the removed player.
     offers_rooms_after_removals: V16,
+    /// Lets no report shorten the time that a disconnected member has to resume.
+    keeps_deadlines_of_disconnects: V17,
 }
 
 impl Default for Rules {

@@ -221,9 +221,9 @@ pub struct Peer {
     pub address: String,
     /// When the entry expires.
     pub until: Timestamp,
-    /// The rules version that created the entry. Only the test-only version 17 sets it.
+    /// The rules version that created the entry. Only the test-only version 18 sets it.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<17>")]
+    #[serde(with = "codec::Since::<18>")]
     pub made_by: Option<Rules>,
 }
 
@@ -294,9 +294,9 @@ pub struct Meta {
     /// The first serial of a restored cluster, until the recovery from the restore ends (rule 47).
     #[serde(with = "codec::Since::<16>")]
     pub restored_at: Option<Serial>,
-    /// Counters of the test-only rules version 17.
+    /// Counters of the test-only rules version 18.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "codec::Since::<17>")]
+    #[serde(with = "codec::Since::<18>")]
     pub marks: super::Marks,
 }
 

@@ -1,4 +1,4 @@
-//! A fictitious rules version 17, in test builds only (feature `test-rules`). It adds a command,
+//! A fictitious rules version 18, in test builds only (feature `test-rules`). It adds a command,
 //! two fields and a changed rule, to test clusters of mixed versions. Its number rises with each
 //! real version.
 
@@ -8,7 +8,7 @@ use super::{Registry, Rules};
 use crate::base::ids::InstanceId;
 
 /// The test-only rules version.
-const VERSION: Rules = Rules(17);
+const VERSION: Rules = Rules(18);
 
 /// A new command: an instance announces that it supports the new version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +84,8 @@ mod tests {
         apply(&mut registry, mark());
         add_peer(&mut registry, 2);
         assert_eq!(registry.dataset().meta.marks, Marks { marks: 1, peers: 1 });
-        assert_eq!(codec::encode(&registry.dataset().meta)[0], 17);
-        assert_eq!(versions(&registry), [2, 17], "what was there keeps its bytes");
+        assert_eq!(codec::encode(&registry.dataset().meta)[0], 18);
+        assert_eq!(versions(&registry), [2, 18], "what was there keeps its bytes");
         for (_, record) in registry.dataset().records.iter() {
             assert_eq!(codec::decode::<Record>(&codec::encode(record)).as_ref(), Ok(record));
         }

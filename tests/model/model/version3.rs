@@ -8,7 +8,7 @@ use emnetchain_service::registry::{
 
 use super::{
     Ask, Asker, Model, Name, PARTS, Partner, Past, Planted, at, is_same, same,
-    version5::REPORTED_MS,
+    version5::{DISCONNECTED_MS, REPORTED_MS},
 };
 
 /// The default retention of abandoned clients (rule 24).
@@ -38,7 +38,12 @@ impl Model {
         if is_probed {
             self.excuse_probed(name); // rule 29
         }
-        self.limit_member(name, REPORTED_MS); // rule 28
+        let near = self.now.plus_ms(DISCONNECTED_MS);
+        let is_near =
+            self.members.iter().any(|it| it.0 == name && it.1.is_some_and(|at| at <= near));
+        if self.rules < Rules::V17 || !is_near {
+            self.limit_member(name, REPORTED_MS); // rule 28
+        }
         if !is_probed {
             return;
         }

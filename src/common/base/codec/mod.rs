@@ -42,7 +42,7 @@ use serde::{
 pub const FIRST: u32 = 2;
 
 /// The newest version that this binary can read, write and apply.
-pub const NEWEST: u32 = if cfg!(feature = "test-rules") { 17 } else { 16 };
+pub const NEWEST: u32 = if cfg!(feature = "test-rules") { 18 } else { 17 };
 
 /// The error for data whose version is newer than this binary supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

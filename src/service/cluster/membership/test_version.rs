@@ -1,4 +1,4 @@
-//! Test builds only: the RPC of the fictitious rules version 17. Once that version is in force,
+//! Test builds only: the RPC of the fictitious rules version 18. Once that version is in force,
 //! every instance periodically has the leader write a mark, using a request that older versions
 //! lack.
 
@@ -41,7 +41,7 @@ impl<'a> MarkWriter<'a> {
     pub(crate) async fn run(self) -> Result<(), WriteError> {
         loop {
             sleep(MARK_INTERVAL).await;
-            if self.view.read(Registry::rules) < Rules(17) {
+            if self.view.read(Registry::rules) < Rules(18) {
                 continue;
             }
             let mark = Mark { by: self.instance };

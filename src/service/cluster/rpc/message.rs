@@ -128,13 +128,13 @@ pub enum RpcRequest {
     #[serde(with = "crate::base::codec::Only::<6>")]
     Signals(SignalBatch),
     /// Requests the refusals that match an operator's search. Only an instance that supports rules
-    /// version 16 may be asked. The variant has no `Only`, because a release that gets a message of
+    /// version 17 may be asked. The variant has no `Only`, because a release that gets a message of
     /// a newer version exits.
     Refusals(String),
-    /// Asks the leader to write a mark. It belongs to the fictitious rules version 17 of test
+    /// Asks the leader to write a mark. It belongs to the fictitious rules version 18 of test
     /// builds.
     #[cfg(feature = "test-rules")]
-    #[serde(with = "crate::base::codec::Only::<17>")]
+    #[serde(with = "crate::base::codec::Only::<18>")]
     Mark(crate::registry::Mark),
 }
 

@@ -94,7 +94,13 @@ impl Registry {
         let recovery_ms = self.policy().grace_ms().saturating_add(extension_ms);
         let reaches_recovery = |time: Timestamp| time.plus_ms(recovery_ms) >= recovery_end;
         let is_detached = !self.is_current_incarnation(client.session);
+        let keeps_disconnect = self.rules().keeps_deadlines_of_disconnects()
+            && self.account_of(serial).is_some_and(|it| it.session.is_none());
         let end = match self.last_report_of(serial, client) {
+            Some(reported) if keeps_disconnect && client.refreshed <= reported => {
+                let disconnected = client.refreshed.plus_ms(DISCONNECTED_GRACE_MS);
+                disconnected.max(reported.plus_ms(REPORTED_GRACE_MS))
+            }
             Some(reported) => reported.plus_ms(REPORTED_GRACE_MS),
             None if is_detached && reaches_recovery(client.refreshed) => {
                 client.refreshed.plus_ms(FAILOVER_GRACE_MS)

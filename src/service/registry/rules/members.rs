@@ -92,8 +92,14 @@ impl Registry {
     }
 
     /// Shortens the membership deadline of a client that was just reported, unless it is running.
+    ///
+    /// A deadline as near as that of a disconnect stays. Neighbours report a closed session within
+    /// a few round trips, and the member may only be changing its network.
     pub(in crate::registry) fn limit_reported_membership(&mut self, client: Serial) {
-        if !self.is_running(client) {
+        let until = self.account_of(client).and_then(|it| it.membership?.until);
+        let is_near = self.rules().keeps_deadlines_of_disconnects()
+            && until.is_some_and(|until| until <= self.now().plus_ms(DISCONNECTED_GRACE_MS));
+        if !self.is_running(client) && !is_near {
             self.limit_membership(client, REPORTED_GRACE_MS);
         }
     }

@@ -592,7 +592,7 @@ fn run_scripts(folder: &str, rules: Rules) -> usize {
 #[test]
 #[ignore = "slow"]
 fn scripts_have_the_same_output_under_older_rules() {
-    for rules in (Rules::FIRST.0..Rules::V16.0).map(Rules) {
+    for rules in (Rules::FIRST.0..Rules::V17.0).map(Rules) {
         assert!(run_scripts(".", rules) > 80);
         assert!(rules > Rules::V14 || run_scripts("up-to-14", rules) > 0);
         assert!(rules >= Rules::V14 || run_scripts("one-chain", rules) > 5);
@@ -601,7 +601,7 @@ fn scripts_have_the_same_output_under_older_rules() {
 
 #[test]
 fn scripts() {
-    assert!(run_scripts(".", Rules::V16) > 80);
+    assert!(run_scripts(".", Rules::V17) > 80);
     assert!(run_scripts("up-to-14", Rules::V14) > 0);
     assert!(run_scripts("one-chain", Rules::V13) > 5);
     assert!(run_scripts("rules-2", Rules::FIRST) > 0);
@@ -618,6 +618,7 @@ fn scripts() {
     assert!(run_scripts("rules-14", Rules::V13) > 4);
     assert!(run_scripts("rules-15", Rules::V14) > 8);
     assert!(run_scripts("rules-16", Rules::V15) > 5);
+    assert!(run_scripts("rules-17", Rules::V16) > 0);
 }
 
 fn with_keys(request: SignIn, number: u8, has_direct_links: bool) -> Command {
