@@ -139,9 +139,6 @@ pub(crate) struct Internet {
     pub(crate) paths: DirectPaths,
     /// See [`Act::Signals`](super::guarantees::script::Act::Signals).
     pub(crate) signal_fault_rate: u64,
-    /// Whether a connection that is opened ahead of its request is dialled only with that request.
-    pub(crate) dials_late: bool,
-    undialled: BTreeSet<(usize, ConnectionId)>,
     /// When a socket behind a firewall last sent to an address.
     pinholes: BTreeMap<[SocketAddr; 2], Millis>,
     /// Counts the datagrams that have reached a firewall before it was ever opened for them.
@@ -191,8 +188,6 @@ impl Internet {
             machines: Vec::new(),
             paths: DirectPaths::default(),
             signal_fault_rate: 0,
-            dials_late: false,
-            undialled: BTreeSet::new(),
             pinholes: BTreeMap::new(),
             early_arrivals: 0,
             alternatives: Alternatives::None,
@@ -266,9 +261,6 @@ impl Internet {
     pub(crate) fn execute(&mut self, life: usize, action: Action) {
         match action {
             Action::Connect { connection, request, .. } => self.connect(life, connection, request),
-            Action::Write { connection, request } if self.undialled.remove(&(life, connection)) => {
-                self.connect(life, connection, request);
-            }
             Action::Write { connection, request } => {
                 let transit = Transit::Request(connection, request);
                 self.write((life, Stream::Session(connection), Way::Up), transit, 0);
@@ -319,10 +311,6 @@ impl Internet {
     }
 
     fn connect(&mut self, life: usize, connection: ConnectionId, request: String) {
-        if self.dials_late && request.is_empty() {
-            self.undialled.insert((life, connection));
-            return;
-        }
         let Some(time) = self.dial(life, Stream::Session(connection), 1) else { return };
         let (at, handshake) = ((SERVICE, 8081).into(), Duration::from_millis(time));
         let (name, alternatives) = (SERVICE.to_string(), self.alternatives);

@@ -79,16 +79,12 @@ impl Simulation {
     pub(super) fn new(script: &Script, service: Instance) -> Self {
         IS_SMALL.set(script.steps.iter().any(|step| step.act == Act::SmallTables));
         wiretap::install();
-        // The written scripts time their coincidences for a dial that follows STUN. The random
-        // histories with faulty signals cover the dial that runs beside it.
-        let mut internet = Internet::new(script.seed, service);
-        internet.dials_late = !script.steps.iter().any(|it| matches!(it.act, Act::Signals(_)));
         Self {
             seed: script.seed,
             // A suspend moves a process's origin back.
             origin: clock::now() + Duration::from_secs(3600),
             record: Record { mode: script.mode, ..Record::default() },
-            internet,
+            internet: Internet::new(script.seed, service),
             processes: BTreeMap::new(),
             new_core: Core::new,
             losses: BTreeMap::new(),
