@@ -237,9 +237,14 @@ pub(super) async fn authorise(
             if route == "/" && request.method() != Method::POST {
                 let why = match denial {
                     Denial::CrossSite | Denial::WrongToken => SignInPrompt::Error(&why),
-                    Denial::NeedsToken | Denial::Remote | Denial::Forwarded | Denial::OtherHost => {
+                    Denial::NeedsToken | Denial::Remote | Denial::Forwarded => {
                         SignInPrompt::Greeting("Sign in to see the status page")
                     }
+                    // A reader on the instance's own host does not expect to be asked.
+                    Denial::OtherHost => SignInPrompt::Greeting(
+                        "Sign in to see the status page, because the `Host` header is not a \
+                         loopback name",
+                    ),
                 };
                 return sign_in::ask(would_expose_token(&request), StatusCode::FORBIDDEN, why);
             }
