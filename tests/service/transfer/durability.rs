@@ -188,7 +188,7 @@ fn a_file_is_saved_although_the_rest_of_its_batch_does_not_come() {
     let scene = Scene::new();
     let (receiver, peer) = (scene.receiver("in --once --timeout 5min"), scene.peer());
     let entry = |name: u8| [&[0, 1, name, 1, 1], digest(&SHA256, &[name]).as_ref()].concat();
-    let list = [b'a', b'b', b'c'].map(entry).concat();
+    let list = (*b"abc").map(entry).concat();
     peer.broadcast([true_offer(0, "a/", &list), vec![1, 3, 3]].concat()).unwrap();
     peer.broadcast(block(0, 0, &list)).unwrap();
     // A receiver drops the blocks of files that it has not examined yet.

@@ -61,7 +61,6 @@ fn a_broadcast_crosses_the_gap_of_a_crashed_member_in_ten_round_trips() {
         let time = area.now - killed_at;
         area.until(has_departure);
         let left = area.now - killed_at;
-        eprintln!("{} round trips, `Left` after {left:?}", time.div_duration_f64(ROUND_TRIP));
         assert!(time <= round_trips * ROUND_TRIP, "{time:?}");
         assert!((3 * SECOND..3 * SECOND + 300 * MILLI).contains(&left), "{left:?}");
     }

@@ -143,7 +143,6 @@ fn an_idle_room_without_a_grace_uses_little_data_and_keeps_its_mappings() {
         let mut area = room(testbed(has_direct_path), size, |_, _| {});
         area.pass(120 * SECOND);
         let used = daily_megabytes(&mut area, 256 * SECOND);
-        eprintln!("{size} members, direct {has_direct_path}: {used:.1} MB a day");
         assert!(used < megabytes, "{size} members, {has_direct_path}: {used}");
         assert!(latency(&mut area, 0, None, size - 1) < SECOND / 2);
         assert_eq!(area.links_lost, 0);

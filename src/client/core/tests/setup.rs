@@ -33,15 +33,8 @@ fn first_exchange(area: &mut Testbed, join: impl Fn(&mut Testbed)) -> f64 {
     area.pass(Duration::from_millis(1));
     area.give(0, reliable(Some(area.id(1)), b"hello".into(), area.now));
     area.until(|area| area.heard(0) == [[7; 20_000]]);
-    let broadcast = area.now - welcomed_at;
     area.until(|area| area.heard(1) == [b"hello"]);
-    let trips = |time: Duration| time.as_millis() as f64 / ROUND_TRIP as f64;
-    eprintln!(
-        "{} round trips, {} for the broadcast",
-        trips(area.now - welcomed_at),
-        trips(broadcast)
-    );
-    trips(area.now - welcomed_at)
+    (area.now - welcomed_at).as_millis() as f64 / ROUND_TRIP as f64
 }
 
 #[test]

@@ -134,9 +134,8 @@ impl Cluster {
         if gate.is_open() {
             handshaker.gate().open();
         }
-        let verified = VerifiedTransport::new(transport, handshaker.clone());
         let network = MemberNetwork::new(
-            Arc::new(verified),
+            Arc::new(VerifiedTransport::new(transport, handshaker.clone())),
             handshaker.peers().clone(),
             handshaker.acknowledged().clone(),
         )
