@@ -1,4 +1,4 @@
-//! Each way to leave. The registry's own tests have the ways that need a long wait.
+//! Each way to leave. The registry's own tests have the loss of an instance, which takes 30 s.
 
 use super::*;
 
@@ -70,4 +70,34 @@ fn an_evicted_or_displaced_player_is_found() {
         report["results"].as_array()?.iter().find(|it| it["reason"] == "evicted").cloned()
     });
     assert!(evicted["says"].as_str().unwrap().contains("--clients-max"), "{evicted}");
+}
+
+#[test]
+fn a_player_that_sleeps_or_outstays_its_grace_is_found() {
+    let scene = Scene::start(&[]);
+    let _sleeper = scene.join(1, "sleeper", "blue", json!({"caps": ["probe"]}));
+    let mut neighbour = scene.join(2, "neighbour", "blue", json!({}));
+    let link = neighbour.exchange("", "CONNECT")["link"].clone();
+    let report = json!({"msg": "LOST", "part": "tail", "link": link});
+    writeln!(neighbour.stream.get_mut(), "{report}").unwrap();
+    let with_grace = greeting(3, "commuter", "red", json!({}))
+        .replace(r#""msg":"IDENTIFY""#, r#""msg":"IDENTIFY","grace":4000"#);
+    assert_eq!(Visitor::send(scene.cluster.at(1), &with_grace).answer["grace"], true);
+    scene.expect("sleeper", ["left", "unresponsive"], "blue", "stopped answering");
+    scene.expect("commuter", ["left", "disconnected"], "red", "within its grace of 4");
+}
+
+#[test]
+fn both_players_that_announce_the_same_sockets_are_found() {
+    let scene = Scene::start(&["--resume-grace", "1s"]);
+    let holder = scene.join(1, "holder", "blue", json!({}));
+    let sockets = json!({"head": Member(1).head(), "tail": Member(1).tail()});
+    scene.knock(2, "heir", "blue", sockets.clone());
+    scene.expect("heir", ["refused", "address_taken"], "blue", "uses one of its sockets");
+    drop(holder);
+    let _heir = eventually("the closed session yields its sockets", || {
+        let heir = scene.knock(2, "heir", "blue", sockets.clone());
+        (heir.answer["msg"] == "WELCOME").then_some(heir)
+    });
+    scene.expect("holder", ["left", "socket_taken"], "blue", "took one of its sockets");
 }
