@@ -94,6 +94,7 @@ pub(crate) struct Allocation {
 
 impl Allocation {
     /// Starts to allocate an IPv4 relayed address.
+    #[cfg(any(test, feature = "tools"))]
     pub(crate) fn new(
         server: SocketAddr,
         transport: RelayTransport,
