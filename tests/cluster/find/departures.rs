@@ -2,6 +2,17 @@
 
 use super::*;
 
+impl Scene {
+    fn join_with_grace(&self, number: u16, name: &str, room: &str, grace_ms: u32) -> Visitor {
+        let identify = r#""msg":"IDENTIFY""#;
+        let lines = greeting(number, name, room, json!({}))
+            .replace(identify, &format!(r#"{identify},"grace":{grace_ms}"#));
+        let visitor = Visitor::send(self.cluster.at(1), &lines);
+        assert_eq!(visitor.answer["grace"], true);
+        visitor
+    }
+}
+
 #[test]
 fn a_player_that_has_left_by_itself_is_found_with_the_cause() {
     let scene = Scene::start(&[]);
@@ -80,24 +91,22 @@ fn a_player_that_sleeps_or_outstays_its_grace_is_found() {
     let link = neighbour.exchange("", "CONNECT")["link"].clone();
     let report = json!({"msg": "LOST", "part": "tail", "link": link});
     writeln!(neighbour.stream.get_mut(), "{report}").unwrap();
-    let with_grace = greeting(3, "commuter", "red", json!({}))
-        .replace(r#""msg":"IDENTIFY""#, r#""msg":"IDENTIFY","grace":4000"#);
-    assert_eq!(Visitor::send(scene.cluster.at(1), &with_grace).answer["grace"], true);
+    drop(scene.join_with_grace(3, "commuter", "red", 4000));
     scene.expect("sleeper", ["left", "unresponsive"], "blue", "stopped answering");
     scene.expect("commuter", ["left", "disconnected"], "red", "within its grace of 4");
 }
 
 #[test]
-fn both_players_that_announce_the_same_sockets_are_found() {
+fn an_absent_player_whose_sockets_another_has_taken_is_found() {
     let scene = Scene::start(&["--resume-grace", "1s"]);
-    let holder = scene.join(1, "holder", "blue", json!({}));
+    drop(scene.join_with_grace(1, "holder", "blue", 30_000));
     let sockets = json!({"head": Member(1).head(), "tail": Member(1).tail()});
-    scene.knock(2, "heir", "blue", sockets.clone());
-    scene.expect("heir", ["refused", "address_taken"], "blue", "uses one of its sockets");
-    drop(holder);
-    let _heir = eventually("the closed session yields its sockets", || {
-        let heir = scene.knock(2, "heir", "blue", sockets.clone());
-        (heir.answer["msg"] == "WELCOME").then_some(heir)
+    // Until the resume grace is over, a newcomer gets placeholders instead of the sockets.
+    let mut number = 1;
+    eventually("a newcomer takes the sockets", || {
+        number += 1;
+        scene.join(number, "heir", "red", sockets.clone());
+        (scene.find("holder")["results"][0]["kind"] == "left").then_some(())
     });
     scene.expect("holder", ["left", "socket_taken"], "blue", "took one of its sockets");
 }

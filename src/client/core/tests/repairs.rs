@@ -123,6 +123,8 @@ fn a_node_that_leaves_is_replaced_at_once() {
 fn a_node_that_leaves_repeats_its_close_only_until_it_is_answered() {
     for is_answered in [true, false] {
         let mut area = five(0, 0);
+        // A shortcut that is still in its handshake cannot answer.
+        area.pass(Duration::from_secs(2));
         if !is_answered {
             area.kill(3);
         }

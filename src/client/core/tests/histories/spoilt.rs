@@ -260,7 +260,7 @@ fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_
 fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
     let mut record = expect_kept(&Script::parse(
         "seed 31088583; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
-        1.93 b suspend 6.21; 9.42 b kill",
+        0.9 b suspend 7.24; 9.42 b kill",
     ))
     .record;
     record.faults[0].2.end = 6400;
