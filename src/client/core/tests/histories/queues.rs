@@ -56,7 +56,8 @@ fn a_download_delays_no_word_and_no_broadcast_to_a_third_member() {
 fn broadcasts_run_at_most_four_mebibytes_ahead_of_a_download() {
     let mut room = transfer(1, 9 * MB);
     room.then("0..0.5/0.01 a send all 100000");
-    room.pass(60 * SECOND);
+    // The broadcasts share the recipient's line with the download, which takes over 100 s.
+    room.pass(75 * SECOND);
     assert_eq!(room.deliveries(), (4 << 20) / 100_000);
     room.expect_no_loss();
 }

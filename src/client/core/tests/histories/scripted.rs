@@ -524,8 +524,8 @@ fn a_newcomer_keeps_the_stranded_messages_of_its_neighbour() {
 #[test]
 #[ignore = "slow"]
 fn an_error_is_expected_by_the_time_of_the_call_even_if_the_message_waited() {
-    let steps = "seed 42048; 0 a no-udp; 0 a trip 0.15; 0.26 b start; 1.1 a start; \
-        1.1 a send all 20; 2.05 b send a 20; 2.05 b flush; 2.37 b pause 5.91; 3.75 a leave; \
+    let steps = "seed 42048; 0 a no-udp; 0 a trip 0.15; 0.26 b start; 1.6 a start; \
+        1.6 a send all 20; 2.05 b send a 5000; 2.05 b flush; 2.37 b pause 5.91; 3.75 a leave; \
         4.54 b cut 5.47; 10.41 c start";
     let result = expect_kept(&Script::parse(steps)).record.lives[0].calls[0].result;
     assert_eq!(result.unwrap().1, Outcome::NotReceived { is_expected: true });

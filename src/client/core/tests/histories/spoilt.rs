@@ -94,12 +94,12 @@ fn has_breach(record: &Record, breach: Breach) -> bool {
 #[ignore = "slow"]
 fn a_flush_may_wait_for_a_returned_member_only_until_that_member_has_a_link() {
     let mut record = expect_kept(&Script::parse(
-        "seed 8172; 0 a start; 0 b start; 0.51 d start; 2.24 b kill; 2.34 a pause 5.21; \
+        "seed 8172; 0 a start; 0 b start; 0.51 d start; 2.24 b kill; 2.34 a pause 6.1; \
         6.49 d send all 20; 8.54 a cut 48.82; 21.86 d send all 20; 21.86 d flush",
     ))
     .record;
     let link = Seen::Up(record.lives[2].id);
-    record.lives[0].seen.push((8 * SECOND, link));
+    record.lives[0].seen.push((8500, link));
     assert!(has_breach(&record, Breach::Hang));
 }
 
@@ -110,7 +110,7 @@ fn a_flush_may_wait_for_a_returned_member_only_until_that_member_has_a_link() {
 fn an_error_may_be_unexpected_only_if_the_sender_could_not_hear_of_its_recipient() {
     let mut record = expect_kept(&Script::parse(
         "seed 41606; 0 b start; 0 e start; 2 f no-udp; 2 f trip 0.15; 2 f start; \
-        2.18 f send b 20; 2.5 b leave; 3.2 f flush",
+        2.18 f send b 20; 2.34 b leave; 3.2 f flush",
     ))
     .record;
     record.lives[2].joined_at = 2100;
@@ -123,7 +123,7 @@ fn an_error_may_be_unexpected_only_if_the_sender_could_not_hear_of_its_recipient
 fn a_dropped_message_may_cause_a_gap_only_if_it_is_from_just_before_the_start() {
     let mut record = expect_kept(&Script::parse(
         "seed 41995; 0.11 b start; 3.07 b send all 20; 3.08 e no-udp; 3.08 e start; \
-        3.35 e pause 19.7",
+        3.1 e pause 19.7",
     ))
     .record;
     record.lives[1].start = 7000..7000;
@@ -137,7 +137,7 @@ fn a_message_from_just_before_the_start_may_cause_a_gap_only_if_no_member_has_ke
     let mut record = expect_kept(&Script::parse(
         "seed 31062637; 0 a start; 0.04 a send all 20; 0.04 a flush; \
         0.19 b trip 0.15; 0.19 b start; 0.52 c no-udp; 0.52 c trip 0.3; 0.52 c start; \
-        0.57 a send all 20; 1.93 a kill; 2.22 b pause 46.52",
+        1.38 a send all 20; 1.93 a kill; 2.22 b pause 46.52",
     ))
     .record;
     assert!(record.lives[2].seen.iter().any(|it| matches!(it.1, Seen::Gap(_))));
@@ -241,14 +241,14 @@ fn a_message_that_never_arrives_earns_time_on_a_slow_line_only_after_its_upload(
     assert!(has_breach(&record, Breach::Stall));
 }
 
-/// `e` writes to its link with the dead `f`, broadcasts, and goes offline.
+/// `f` dies while it is offline. `e` writes to their link, broadcasts, and goes offline.
 #[test]
 #[ignore = "slow"]
 fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_before_its_start() {
     let mut record = expect_kept(&Script::parse(
         "seed 31087242; 0.78 e trip 0.15; 0.78 e start; 0.97 f no-udp; 0.97 f start; \
-        1.27 g start; 3.12 e send all 20; 5.47 f kill; 6.16 e send f 5000; 6.43 f start; \
-        6.91 e send all 1500; 7.44 e cut 46.5",
+        1.27 g start; 3.12 e send all 20; 5.4 f cut 1.11; 5.47 f kill; 6.16 e send f 5000; \
+        6.43 f start; 6.91 e send all 1500; 7.44 e cut 46.5",
     ))
     .record;
     record.lives[0].sent[1].at = 5400;
@@ -259,7 +259,7 @@ fn a_restarted_member_may_wait_for_a_silent_sender_only_for_a_message_from_just_
 #[test]
 fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
     let mut record = expect_kept(&Script::parse(
-        "seed 31088583; 0.29 b no-udp; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
+        "seed 31088583; 0.29 b no-udp; 0.29 b trip 0.15; 0.52 b start; 0.58 c start; \
         0.9 b suspend 7.24; 9.42 b kill",
     ))
     .record;
@@ -273,7 +273,7 @@ fn a_flush_may_wait_for_an_unseen_crash_only_just_after_a_return() {
 fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
     let mut record = expect_kept(&Script::parse(
         "seed 31088583; 0 a start; 0.29 b no-udp; 0.29 b trip 0.15; 0.58 c start; 0.89 b start; \
-        2.53 b suspend 5.61; 7.54 a pause 18.49; 9.42 b kill; 9.51 c send all 20; 9.51 c flush",
+        1.5 b suspend 6.64; 7.54 a pause 18.49; 9.42 b kill; 9.51 c send all 20; 9.51 c flush",
     ))
     .record;
     let link = Seen::Up(record.lives[2].id);
@@ -357,7 +357,7 @@ fn a_flush_may_be_unconfirmed_in_an_outage_only_if_the_chain_lacks_a_link() {
 #[test]
 #[ignore = "slow"]
 fn a_flush_may_be_unconfirmed_only_while_the_service_awaits_a_member() {
-    let steps = "0 a start; 0.31 c start; 0.57 d start; 20.33 a detach; 20.46 * outage 11.89";
+    let steps = "0 a start; 0.35 c start; 0.57 d start; 20.33 a detach; 20.34 * outage 11.89";
     let mut record = expect_kept(&Script::parse(steps)).record;
     record.lives[0].end = 15 * SECOND..15 * SECOND;
     assert!(has_breach(&record, Breach::FalseNotConfirmed));
@@ -527,7 +527,7 @@ fn a_newcomer_may_wait_for_an_unseen_crash_only_just_after_a_return() {
     {
         let mut record = expect_kept(&Script::parse(&format!(
             "seed 597; 0 b clock 0.974; 0 a start; 0.28 b start; 84.65 b cut 8.58; {crash}; \
-            92.67 b pause 26.45; 94.97 b kill; 98.9 d start"
+            93.17 b pause 26.45; 94.97 b kill; 98.95 d start"
         )))
         .record;
         record.faults[0].2.end = 91 * SECOND;
@@ -540,7 +540,7 @@ fn a_newcomer_may_wait_for_an_unseen_crash_only_just_after_a_return() {
 #[ignore = "slow"]
 fn a_flush_may_wait_for_an_unseen_death_only_if_an_outage_has_hidden_it() {
     let mut record = expect_kept(&Script::parse(
-        "0 a start; 0.25 b start; 4.67 b cut 16.59; 6.94 a cut 9.84; 8.3 a kill; \
+        "0 a start; 0.25 b start; 4.67 b cut 16.59; 8.14 a cut 9.84; 8.34 a kill; \
         8.64 * outage 2.26",
     ))
     .record;
@@ -554,7 +554,7 @@ fn a_flush_may_wait_for_an_unseen_death_only_if_an_outage_has_hidden_it() {
 fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_long_absence() {
     let mut record = expect_kept(&Script::parse(
         "seed 969; 0.16 c start; 0.77 f no-udp; 0.77 f trip 0.15; 0.77 f start; 0.77 f send c 20; \
-        1.07 g trip 0.15; 1.07 g start; 2.85 g pause 65; 12.27 A start",
+        1.07 g trip 0.15; 1.07 g start; 1.51 g pause 65; 12.27 A start",
     ))
     .record;
     record.faults[0].2.end = 30 * SECOND;
