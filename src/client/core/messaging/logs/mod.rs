@@ -343,6 +343,7 @@ impl ChainLogs {
             bytes,
             since: self.now,
             is_for_newcomer: !self.view().has_neighbour(),
+            copied_with: None,
             is_auxiliary: false,
         }
     }
@@ -391,7 +392,7 @@ impl ChainLogs {
     }
 
     pub(crate) fn note_copied(&mut self, count: u64) {
-        self.sender.note_copied(count);
+        self.sender.note_copied(count, &self.store, self.now);
     }
 
     /// Returns how many messages of this node's log are stable.

@@ -159,5 +159,13 @@ pub(super) fn send_probe(to: MemberId, date: LocalTime, logs: &mut ChainLogs) ->
 /// Returns an envelope for one member, or a barrier, that is not one of the application's messages.
 pub(super) fn auxiliary(to: Option<MemberId>, bytes: Vec<u8>, since: LocalTime) -> WaitingMessage {
     let kind = if to.is_some() { MessageKind::Sealed } else { MessageKind::Barrier };
-    WaitingMessage { to, kind, bytes, since, is_for_newcomer: false, is_auxiliary: true }
+    WaitingMessage {
+        to,
+        kind,
+        bytes,
+        since,
+        is_for_newcomer: false,
+        copied_with: None,
+        is_auxiliary: true,
+    }
 }

@@ -576,3 +576,16 @@ fn older_members_get_the_messages_of_a_sender_that_goes_offline_twice() {
         8.58 f start; 15.5 d send all 150000; 17.2 d cut 13";
     assert!(arrival(steps, 0, (2, 2)).is_some());
 }
+
+/// The link is slow to come up, so only a parcel has reached the first process of `b`.
+#[test]
+fn a_restarted_member_does_not_get_again_what_a_parcel_has_brought() {
+    for to in ["b", "all"] {
+        let steps = format!(
+            "0.13 b start; 0.13 b slow 4; 0.22 c start; 0.22 c send {to} 20; 2.7 b kill; \
+            3.64 b start"
+        );
+        let record = expect_kept(&Script::parse(&steps)).record;
+        assert!(record.lives[0].seen.iter().any(|it| matches!(it.1, Seen::Message { .. })));
+    }
+}

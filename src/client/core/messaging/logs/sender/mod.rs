@@ -53,6 +53,9 @@ pub(crate) struct WaitingMessage {
     /// Whether the node had no neighbour when it accepted the message. Such a message is dated anew
     /// if a neighbour arrives within 15 s, so that a member that started meanwhile gets it too.
     pub(crate) is_for_newcomer: bool,
+    /// The date with which it has left in a parcel. It keeps that date, or a recipient that has
+    /// restarted since would take it for a new message.
+    pub(crate) copied_with: Option<LocalTime>,
     /// Whether the message is left out of the counts of failures, because the protocol made it, as
     /// it does a barrier, or because a flush has reported it already.
     pub(crate) is_auxiliary: bool,
@@ -66,7 +69,7 @@ impl WaitingMessage {
     /// Returns the date with which the message would reach a neighbour now.
     fn date(&self, now: LocalTime) -> LocalTime {
         let is_fresh = now < self.since + LINK_DELIVERY_TIMEOUT;
-        if self.is_for_newcomer && is_fresh { now } else { self.since }
+        self.copied_with.unwrap_or(if self.is_for_newcomer && is_fresh { now } else { self.since })
     }
 }
 
@@ -131,8 +134,12 @@ impl LogSender {
     }
 
     /// Notes that the first `count` messages may have reached a member in parcels.
-    pub(super) fn note_copied(&mut self, count: u64) {
+    pub(super) fn note_copied(&mut self, count: u64, store: &MessageStore, now: LocalTime) {
         self.copied_until = self.copied_until.max(count);
+        let queued = count.saturating_sub(store.own().end.message());
+        for message in self.queue.iter_mut().take(queued as usize) {
+            message.copied_with = Some(message.date(now));
+        }
     }
 
     /// Returns whether the oldest queued message has left in a parcel.
