@@ -25,8 +25,10 @@ struct Trial {
 
 fn try_pair(hosted: &Hosted, sites: Sites) -> Trial {
     let mut pair = Pair::start(hosted, sites, &[&new_chain()]);
-    let reply = pair.nodes[0].say("");
-    let is_linked = pair.first_message.is_some() && pair.nodes[1].hear(&reply).is_some();
+    // The first message may have come through the service. These are too long for that.
+    let lines = pair.nodes.each_mut().map(|node| node.say(&"x".repeat(2000)));
+    let is_linked = pair.first_message.is_some()
+        && (0..2).all(|sender| pair.nodes[1 - sender].hear(&lines[sender]).is_some());
     let settled = is_soak().then(|| {
         thread::sleep((pair.started + SETTLE_TIME).saturating_duration_since(clock::now()));
         pair.route()

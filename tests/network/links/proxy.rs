@@ -15,7 +15,7 @@ use std::{
 use super::{
     FIRST_SITE, concurrently,
     node::{Node, Route, converse, new_chain},
-    start_service,
+    poll, start_service,
 };
 use crate::{
     hosted::Hosted,
@@ -148,7 +148,8 @@ fn session_and_relay_use_the_proxy_only_if_a_direct_connection_fails() {
         first.wait_joined().expect("it joins directly");
         let mut nodes = [first, proxy.node(&hosted, site, arguments, "other.test")];
         converse(&mut nodes, "");
-        assert_eq!(nodes[1].route(), Some(Route::Relayed));
+        // The first messages may arrive before the link is up.
+        assert_eq!(poll(|| nodes[1].route()), Some(Route::Relayed));
     };
     let expect_trouble = |mut node: Node, words: &str| {
         let has_words = |text: &str| text.contains(words);
