@@ -139,7 +139,11 @@ fn plain_json_clients_and_nodes_are_served_through_a_killed_leader_and_a_restart
     hosted.wait_ready();
     talk(&python, &nodejs, "after the restart");
     assert!(!nodejs.output().contains("type: 'left'"), "{}", nodejs.output());
-    talk(&python, &start_nodejs(&hosted), "with a newcomer");
+    let newcomer = start_nodejs(&hosted);
+    talk(&python, &newcomer, "with a newcomer");
+    // Those lines may have come through the service.
+    python.expect("Up(part='head'");
+    drop(newcomer);
 
     // In both repairs the ids differ, so only the stored chain can link the neighbours.
     drop(cy);
