@@ -1,4 +1,4 @@
-// A member in a page or in Node.js, where `join` is a global. member.py has the same functions.
+// A member in a page or in Node.js, where `join` is a global. member.py has these functions too.
 
 globalThis.enter = async (url, greets, size) => {
   const began = Date.now();

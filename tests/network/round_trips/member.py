@@ -1,21 +1,23 @@
-"""A member whose functions are called by the lines of its input. member.js has the same functions."""
+"""A member whose functions are called by the lines of its input. member.js has `enter` and `heard` too."""
 
 import json
 import queue
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import emnetchain
 
 arrivals = queue.Queue()
+nodes = []
 
 
 def now():
     return time.time() * 1000
 
 
-def read(greets):
+def read(node, greets):
     for event in node:
         if isinstance(event, emnetchain.Received) and event.key is not None:
             arrivals.put(now())
@@ -24,11 +26,11 @@ def read(greets):
 
 
 def enter(url, greets, size):
-    global node
     began = now()
     options = {"ca": sys.argv[1]} if url.startswith("emnets:") else {}
     node = emnetchain.BlockingNode(url, watch_members=True, **options).__enter__()
-    threading.Thread(target=read, args=[greets], daemon=True).start()
+    nodes.append(node)
+    threading.Thread(target=read, args=[node, greets], daemon=True).start()
     if size:
         send(size)
     node.joined(30)
@@ -36,7 +38,12 @@ def enter(url, greets, size):
 
 
 def send(size):
-    node.broadcast(bytes(size))
+    nodes[-1].broadcast(bytes(size))
+
+
+def leave():
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        list(pool.map(emnetchain.BlockingNode.leave, nodes))
 
 
 def heard():

@@ -98,6 +98,11 @@ impl Member<'_> {
         self.call(&format!("send({size})"));
     }
 
+    /// Leaves all rooms that it has entered.
+    pub(super) fn leave(&mut self) {
+        self.call("leave()");
+    }
+
     /// Waits for the next verified message, and returns when it arrived.
     pub(super) fn heard(&mut self) -> f64 {
         self.call("heard()").as_f64().unwrap()

@@ -1,6 +1,7 @@
 //! Counts the round trips that users wait for: until a newcomer and a member have exchanged their
 //! first messages, and until a message has crossed the gap that a killed member leaves.
 
+mod cost;
 mod member;
 
 use std::{path::PathBuf, thread::sleep, time::Duration};
