@@ -1,5 +1,5 @@
 //! The job `large`: compares the throughput and latency of joins in a large and a small registry,
-//! and measures how metrics scrapes and snapshots affect them.
+//! and measures how metrics scrapes, searches and snapshots affect them.
 
 use std::{
     fs,
@@ -31,11 +31,15 @@ struct Chore {
 
 const SCRAPES: Chore = Chore { path: "/metrics", pause: Duration::from_millis(100) };
 
+/// Searches without a pause. No client matches, so each search reads every record.
+const SEARCHES: Chore = Chore { path: "/api/v1/find?text=nobody", pause: Duration::ZERO };
+
 /// Requests backups without a pause. Each backup makes the instance build and send a new snapshot.
 const SNAPSHOTS: Chore = Chore { path: "/api/v1/backup", pause: Duration::ZERO };
 
 /// The cases that each round measures. The table shows each case relative to the first.
-pub(crate) const CASES: [&str; 4] = ["large", "small", "large, scrapes", "large, snapshots"];
+pub(crate) const CASES: [&str; 5] =
+    ["large", "small", "large, scrapes", "large, searches", "large, snapshots"];
 
 /// Fills a registry with `count` clients, and returns each round's outcomes in the order of
 /// [`CASES`]. Must run on a [`tokio::task::LocalSet`].
@@ -58,9 +62,11 @@ pub(crate) async fn large(
         let small = Populated::start(program, SMALL, plan.patience).await?.links(plan).await;
         let quiet = large.links(plan).await;
         let (scraped, scrapes) = SCRAPES.beside(http, &token, large.links(plan)).await?;
+        let (searched, searches) = SEARCHES.beside(http, &token, large.links(plan)).await?;
         let (copied, snapshots) = SNAPSHOTS.beside(http, &token, large.links(plan)).await?;
-        println!("large, round {}: {scrapes} scrapes, {snapshots} snapshots", round + 1);
-        all.push([quiet, small, scraped, copied]);
+        let counts = format!("{scrapes} scrapes, {searches} searches, {snapshots} snapshots");
+        println!("large, round {}: {counts}", round + 1);
+        all.push([quiet, small, scraped, searched, copied]);
     }
     Ok(all)
 }
