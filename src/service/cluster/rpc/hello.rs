@@ -11,7 +11,7 @@
 //! the highest version that the dialler supports; the response carries the lower of the two, which
 //! both then use. A refusal of 0 means accepted; any other value ends the connection. Readers
 //! ignore trailing fields, so later versions can add some. The hello and the response end with
-//! such fields: a [`HandshakeTrailer`].
+//! such fields: a `HandshakeTrailer`.
 //!
 //! This module checks only the syntax.
 //! `Handshaker` decides whether to accept the
