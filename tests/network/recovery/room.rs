@@ -89,7 +89,9 @@ impl Room {
         eventually("a line passes along the chain", || {
             if send_at <= clock::now() {
                 (self.lines_sent, send_at) = (self.lines_sent + 1, clock::now() + RESEND_INTERVAL);
-                self.nodes[0].terminal.type_line(&format!("line {}.", self.lines_sent));
+                // The padding keeps the line from passing through the service instead of the links.
+                let line = format!("line {}.{}", self.lines_sent, "-".repeat(2000));
+                self.nodes[0].terminal.type_line(&line);
             }
             let heard = self.nodes.last()?.terminal.output();
             (first_line..=self.lines_sent).find(|line| heard.contains(&format!("line {line}.")))

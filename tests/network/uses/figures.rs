@@ -97,8 +97,9 @@ fn a_stalled_disk_holds_up_the_sender_instead_of_filling_the_memory() {
 
     let lab = Lab::new(2);
     let syncs = Syncs::new(&make_library(lab.dir.path()), lab.dir.path());
-    syncs.take(FOR_EVER);
+    // The receiver syncs its new folder as it starts.
     let receiver = lab.wrapped_receiver("files", 1, &syncs.wrapper());
+    syncs.take(FOR_EVER);
     let (file, idle) = (lab.random_file(128 * MB), peak_memory(&receiver.terminal).unwrap());
     let mut sender = lab.sender("files", &file, 1, "5min");
     let progress = || (receiver.bytes(), peak_memory(&receiver.terminal).unwrap());
