@@ -6,7 +6,7 @@ use emnetchain_common::base::clock;
 
 use super::{
     FIRST_SITE, KINDS, Sites, can_be_direct, concurrently, in_pool,
-    node::{Pair, Route, converse, new_chain},
+    node::{Pair, Route, converse, needing_a_link, new_chain},
     percentile, print_times, start_service,
 };
 use crate::{hosted::Hosted, is_soak, support::net::Access};
@@ -25,8 +25,8 @@ struct Trial {
 
 fn try_pair(hosted: &Hosted, sites: Sites) -> Trial {
     let mut pair = Pair::start(hosted, sites, &[&new_chain()]);
-    // The first message may have come through the service. These are too long for that.
-    let lines = pair.nodes.each_mut().map(|node| node.say(&"x".repeat(2000)));
+    // The first message may have come through the service.
+    let lines = pair.nodes.each_mut().map(|node| node.say(&needing_a_link()));
     let is_linked = pair.first_message.is_some()
         && (0..2).all(|sender| pair.nodes[1 - sender].hear(&lines[sender]).is_some());
     let settled = is_soak().then(|| {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use emnetchain_common::base::clock;
+use emnetchain_common::base::{clock, limits::PARCEL_CHARACTERS_MAX};
 use serde_json::Value;
 
 use super::{Sites, can_be_direct, poll};
@@ -33,6 +33,11 @@ pub(crate) enum Route {
 pub(crate) fn unique(prefix: &str) -> String {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     format!("{prefix}{:05}", NEXT.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Returns a text that is too long for a parcel, so that only a link can carry it.
+pub(crate) fn needing_a_link() -> String {
+    "x".repeat(PARCEL_CHARACTERS_MAX)
 }
 
 /// Returns the URL of a new chain.

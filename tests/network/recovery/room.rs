@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::{
     hosted::Hosted,
+    links::node::needing_a_link,
     program,
     support::{eventually, net::Access},
     terminal::Terminal,
@@ -89,8 +90,7 @@ impl Room {
         eventually("a line passes along the chain", || {
             if send_at <= clock::now() {
                 (self.lines_sent, send_at) = (self.lines_sent + 1, clock::now() + RESEND_INTERVAL);
-                // The padding keeps the line from passing through the service instead of the links.
-                let line = format!("line {}.{}", self.lines_sent, "-".repeat(2000));
+                let line = format!("line {}.{}", self.lines_sent, needing_a_link());
                 self.nodes[0].terminal.type_line(&line);
             }
             let heard = self.nodes.last()?.terminal.output();
