@@ -206,6 +206,18 @@ fn only_the_clients_of_a_chain_read_its_list() {
 }
 
 #[test]
+fn a_request_behind_connect_is_answered_after_welcome() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = Service::start(dir.path(), &[]);
+    let first = Reader::join(&service, 1, "blue", "");
+    let mut second = Reader { client: Client::connect(service.chain()), node: String::new() };
+    second.client.send(identified(&connect(2, "blue", "")) + "{\"msg\":\"MEMBERS\"}\n");
+    let welcome = second.next_of(&["WELCOME", "MEMBER", "MEMBERS"]);
+    assert_eq!(welcome["msg"], "WELCOME");
+    assert_eq!(second.page().nodes(), [&first.node, welcome["node"].as_str().unwrap()]);
+}
+
+#[test]
 fn an_operator_switches_the_list_off_and_on_without_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("emnetchain.toml");

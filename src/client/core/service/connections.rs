@@ -14,7 +14,7 @@ use crate::{
         event::Trouble,
         url::Scheme,
     },
-    wire::Object,
+    wire::{Object, v2::ClientMessage},
 };
 
 /// How long a join waits for STUN at least, once it is connected. The kernel answers TCP, but STUN
@@ -60,7 +60,9 @@ impl ServiceClient {
         self.announced = Some(sockets);
         let relayed = self.relayed_sides();
         let connect = self.session.connect(sockets, relayed);
-        self.with_identify(connect)
+        let members = if self.session.was_established { None } else { self.members.ask_ahead() };
+        let members = members.map_or_default(|request| ClientMessage::Members(request).encode());
+        self.with_identify(connect) + &members
     }
 
     fn await_first_reply(&mut self, round_trip: Duration) {

@@ -360,6 +360,7 @@ impl ServiceClient {
         self.failover.succeeded();
         self.session.instance = self.failover.current();
         self.session.phase = SessionPhase::Established;
+        self.members.handle_welcome();
         // The instance takes a resumed session that ends without a word for one that it has failed.
         let is_resumed = std::mem::replace(&mut self.session.was_established, true);
         // A busy instance may have delayed HELLO, which must not slow failure detection down.

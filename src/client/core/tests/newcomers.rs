@@ -142,3 +142,14 @@ fn a_restarted_members_messages_wait_for_its_second_joined() {
     assert!(until_heard(&mut area, "new") < SECOND);
     assert_eq!(heard(&area), ["joined", "old", "left", "joined", "new"]);
 }
+
+#[test]
+fn a_watching_newcomer_has_the_members_as_soon_as_its_id() {
+    let mut area = testbed();
+    area.join(AccessLine::new(2, true), |_| {});
+    area.join(AccessLine::new(200, true), |settings| settings.join.watches_members = true);
+    area.until(|area| area.nodes[1].status().id.is_some());
+    let wait = area.until(|area| area.events.iter().any(|it| matches!(it.2, NodeEvent::Host(_))));
+    assert!(wait < SECOND / 20, "{wait:?}");
+    assert_eq!(area.requests.iter().filter(|it| it.2.contains("\"MEMBERS\"")).count(), 1);
+}

@@ -285,7 +285,10 @@ impl Session {
                 state.is_welcomed = true;
                 state.progress = None;
                 self.connection.set_applicant(None);
-                self.handle_command(command).await
+                match (self.handle_command(command).await, state.early_page.take()) {
+                    (Next::Continue, Some(page)) => self.answer_members(*page, state).await,
+                    (next, _) => next,
+                }
             }
             // The outbox has recorded the rejection.
             SessionCommand::Refused(why) => self.send_error(refused(why)).await,
@@ -344,6 +347,13 @@ impl Session {
         let limit = request.as_ref().map_or(RequestLimit::Session, RequestLimit::of);
         if limit == RequestLimit::Session {
             state.charge_message();
+        }
+        if let Ok(ClientMessage::Members(page)) = request
+            && !state.is_welcomed
+            && !state.connects.is_empty()
+        {
+            state.early_page = Some(Box::new(page));
+            return Next::Continue;
         }
         // Without a quorum no request can be answered, so redirect the client. Requests about
         // members get no MOVE: they are frequent, and each MOVE would postpone the client's move.

@@ -24,6 +24,7 @@ use crate::{
     server::{members::Subscription, reader::RequestReader},
     wire::{
         Object, WireError,
+        members::PageRequest,
         v2::{ClientMessage, Secret},
     },
 };
@@ -65,6 +66,8 @@ pub(super) struct V2Session {
     member_limits: Option<Box<MemberLimits>>,
     /// Whether a PROBE is outstanding. The next PING answers it (rule 23).
     pub(super) is_probed: bool,
+    /// The latest request for members that came between the first CONNECT and its WELCOME.
+    pub(super) early_page: Option<Box<PageRequest>>,
     pub(super) subscription: Option<Box<Subscription>>,
     pub(super) room: Option<Box<RoomIntake>>,
     /// The number of the room's latest farewell that the client has been sent.
@@ -165,6 +168,7 @@ impl V2Session {
             held: None,
             member_limits: None,
             is_probed: false,
+            early_page: None,
             subscription: None,
             room: None,
             last_farewell: Serial(0),

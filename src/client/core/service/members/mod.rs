@@ -82,6 +82,8 @@ pub(super) struct MemberTracker {
     /// Whether it has asked for the events about members that are away and back.
     reports_away: bool,
     phase: ReadPhase,
+    /// Whether the first request has gone out with CONNECT, and is to be answered after WELCOME.
+    is_asked_ahead: bool,
     /// Whether the pages being read are to list members, and not only the host.
     lists_members: bool,
     /// A subscriber that does not report the room asks for the state from its first query on.
@@ -107,6 +109,7 @@ impl MemberTracker {
             reports_room,
             reports_away,
             phase: ReadPhase::Idle(None),
+            is_asked_ahead: false,
             lists_members: false,
             reads_state: reports_room,
             awaits_state: false,
@@ -135,6 +138,21 @@ impl MemberTracker {
         self.tells_closed = false;
         self.list.forget_own_data();
         self.state.handle_hello();
+    }
+
+    /// Returns the request that a subscriber sends with its first CONNECT, which saves a round trip.
+    pub(super) fn ask_ahead(&mut self) -> Option<PageRequest> {
+        self.is_asked_ahead = self.is_watching;
+        self.is_watching.then(|| {
+            self.begin_round();
+            self.page_request()
+        })
+    }
+
+    pub(super) fn handle_welcome(&mut self) {
+        if std::mem::take(&mut self.is_asked_ahead) {
+            self.phase = ReadPhase::Reading;
+        }
     }
 
     pub(super) fn handle_state(&mut self, part: Result<StatePart<'_>, RoomError>) {
@@ -184,6 +202,7 @@ impl MemberTracker {
     }
 
     pub(super) fn handle_end(&mut self, end: PageEnd, now: Instant) {
+        self.is_asked_ahead = false;
         if !self.expects_page() {
             return;
         }
@@ -214,6 +233,7 @@ impl MemberTracker {
     }
 
     pub(super) fn handle_refusal(&mut self, why: PageRefusal, now: Instant) {
+        self.is_asked_ahead = false;
         if !self.expects_page() {
             return;
         }
@@ -283,12 +303,16 @@ impl MemberTracker {
             ReadPhase::Idle(_) | ReadPhase::Reading | ReadPhase::Current => return None,
         }
         self.phase = ReadPhase::Reading;
+        Some(self.page_request())
+    }
+
+    fn page_request(&self) -> PageRequest {
         let limit = if self.lists_members { MEMBER_PAGE_MAX } else { 0 };
         let from = self.list.cursor();
         let watch = self.is_watching;
         let state = self.reads_state && (watch || from == 0);
         let closed = (watch && from == 0) || self.is_closed_asked();
-        Some(PageRequest { from, limit, watch, current: self.lists_members, state, closed })
+        PageRequest { from, limit, watch, current: self.lists_members, state, closed }
     }
 
     fn answer_from_copy(&mut self) {
