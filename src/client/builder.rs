@@ -109,6 +109,7 @@ impl Node {
                 message_bytes_max: RELIABLE_BYTES_MAX,
                 is_receiving: true,
                 is_watching: false,
+                takes_requests: false,
             },
             event_queue_bytes: QUEUE_BYTES,
         }
@@ -332,6 +333,13 @@ impl ChainBuilder {
         self
     }
 
+    /// Adds the event [`Request`](super::NodeEvent::Request). Off by default, so that a call to
+    /// this node fails at once instead of waiting for an answer.
+    pub fn take_requests(mut self, takes_requests: bool) -> Self {
+        self.delivery.takes_requests = takes_requests;
+        self
+    }
+
     /// Sets whether the node receives messages. On by default.
     ///
     /// With `false`, the node only sends and forwards, so the program need not read its events. A
@@ -389,6 +397,7 @@ impl ChainBuilder {
             may_send_token: OnceLock::new(),
             link_stats: Mutex::default(),
             rejected: Default::default(),
+            next_call: Default::default(),
             reader,
             send_budget: Default::default(),
             recipient_losses: Mutex::default(),

@@ -23,7 +23,7 @@
 //! | type | purpose |
 //! |---|---|
 //! | [`Node`] | reads [`NodeEvent`]s and leaves the room; also has all methods of `NodeSender` |
-//! | [`NodeSender`] | sends, flushes, lists the members and changes the room, from any task |
+//! | [`NodeSender`] | sends, calls, flushes, lists the members and changes the room, from any task |
 //! | [`BlockingNode`] | a node without async, for game loops and scripts |
 //!
 //! A *chain* is a line of nodes, in the order in which they joined. A node has two sides: its
@@ -91,6 +91,7 @@ mod members;
 mod node;
 mod node_event;
 pub(crate) mod options;
+mod request;
 mod send_error;
 pub(crate) mod target;
 pub(crate) mod url;
@@ -108,6 +109,7 @@ pub use self::{
     node::{BlockingNode, DeliveryError, Node, NodeSender},
     node_event::NodeEvent,
     options::NodeOptions,
+    request::{RequestError, RequestErrorKind, RequestId},
     send_error::SendError,
     url::{HostPort, Scheme, ServiceUrl, UrlError},
 };

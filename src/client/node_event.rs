@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{
     event::{LinkInfo, Loss, PeerInfo, Status, Trouble},
     members::{Host, Member, MembersError, RoomState},
+    request::RequestId,
 };
 use crate::base::{
     ids::{MemberId, Part},
@@ -121,4 +122,18 @@ pub enum NodeEvent {
     Away(MemberId),
     /// A member that was [away](Self::Away) has returned within its grace.
     Back(MemberId),
+    /// A member waits for [`respond`](super::NodeSender::respond) or
+    /// [`reject`](super::NodeSender::reject). Only with
+    /// [`take_requests`](super::ChainBuilder::take_requests).
+    #[non_exhaustive]
+    Request {
+        /// What the answer must name.
+        id: RequestId,
+        /// The caller.
+        from: MemberId,
+        /// The caller's key. The request is verified as a message is.
+        key: MemberKey,
+        /// The payload.
+        bytes: Vec<u8>,
+    },
 }

@@ -54,6 +54,10 @@ namespace EMNetChain {
         Disabled = 46,
         Unsupported = 47,
         Unavailable = 48,
+        Rejected = 60,
+        Timeout = 61,
+        Gone = 62,
+        NoHandler = 63,
     }
 
     /// <summary>See emnet_event_kind for the fields and codes of each kind. Ignore an unknown kind.</summary>
@@ -74,6 +78,7 @@ namespace EMNetChain {
         Up = 14,
         Link = 15,
         Down = 16,
+        Request = 17,
     }
 
     /// <summary>A neighbour in the chain: the tail joined earlier, and the head later.</summary>
@@ -106,6 +111,7 @@ namespace EMNetChain {
         DirectLinks = 206,
         Receive = 207,
         QuickMatch = 208,
+        TakeRequests = 209,
     }
 
     /// <summary>A failure. Translate its Result for players; its Message is for the log.</summary>
@@ -237,6 +243,23 @@ namespace EMNetChain {
         public EmnetResult SendUnreliableTo(ulong member, ReadOnlySpan<byte> message) =>
             Send(member, message, 0, (NodeHandle node, ulong to, ref byte data, UIntPtr size, int ms) =>
                 emnet_send_unreliable_to(node, to, ref data, size));
+
+        /// <summary>Calls a member. The answer has its Bytes; that of a failed call has MayBeHandled.</summary>
+        public EmnetCall Request(ulong member, ReadOnlySpan<byte> message, uint limitMs = 30000) {
+            byte[] copy = message.Slice(0, Math.Min(message.Length, Emnet.ReliableBytesMax + 1)).ToArray();
+            return Start((NodeHandle node, out CallHandle call) =>
+                emnet_request(node, member, ref FirstByte(copy), (UIntPtr)copy.Length, limitMs, out call));
+        }
+
+        /// <summary>Answers a Request event, now or in a later frame. The results are those of SendTo.</summary>
+        public EmnetResult Respond(EmnetEvent request, ReadOnlySpan<byte> answer, int timeoutMs = 0) =>
+            Send(request, answer, timeoutMs, (NodeHandle node, EmnetEvent it, ref byte data, UIntPtr size, int ms) =>
+                emnet_respond(node, it.Id, it.Request, ref data, size, ms));
+
+        /// <summary>Like Respond, but the call fails with Rejected and this reason.</summary>
+        public EmnetResult Reject(EmnetEvent request, string reason, int timeoutMs = 0) =>
+            Send(request, default, timeoutMs, (NodeHandle node, EmnetEvent it, ref byte data, UIntPtr size, int ms) =>
+                emnet_reject(node, it.Id, it.Request, Utf8(reason), ms));
 
         /// <summary>Finishes when the service has accepted the node. The answer has Id and Key.</summary>
         public EmnetCall Joined() => Start(emnet_joined);
@@ -399,7 +422,7 @@ namespace EMNetChain {
     public sealed class EmnetEvent {
         public readonly EmnetEventKind Kind;
         public readonly EmnetResult Result;
-        public readonly ulong Id, Epoch, Version, Messages;
+        public readonly ulong Id, Epoch, Version, Messages, Request;
         public readonly byte[] Bytes;
         public readonly string Text, Code, Key;
         /// <summary>The member that has joined or changed, or null.</summary>
@@ -426,6 +449,7 @@ namespace EMNetChain {
             IsRelayed = raw.is_relayed != 0;
             IsEncrypted = raw.is_encrypted != 0;
             IsReliable = raw.is_reliable != 0;
+            Request = raw.request;
         }
     }
 
@@ -435,7 +459,7 @@ namespace EMNetChain {
         public readonly byte[] Bytes;
         public readonly IReadOnlyList<EmnetMember> Members;
         public readonly string Key;
-        public readonly bool IsExpected, IsClosed;
+        public readonly bool IsExpected, IsClosed, MayBeHandled;
 
         internal EmnetAnswer(IntPtr pointer) {
             var raw = Marshal.PtrToStructure<emnet_answer>(pointer);
@@ -451,6 +475,7 @@ namespace EMNetChain {
             Key = ReadText(raw.key);
             IsExpected = raw.is_expected != 0;
             IsClosed = raw.is_closed != 0;
+            MayBeHandled = raw.may_be_handled != 0;
         }
     }
 
@@ -638,6 +663,7 @@ namespace EMNetChain {
             public byte is_relayed;
             public byte is_encrypted;
             public byte is_reliable;
+            public ulong request;
         }
 
         [StructLayout(LayoutKind.Sequential)]
@@ -657,6 +683,7 @@ namespace EMNetChain {
             public IntPtr key;
             public byte is_expected;
             public byte is_closed;
+            public byte may_be_handled;
         }
 
         [StructLayout(LayoutKind.Sequential)]
@@ -713,6 +740,12 @@ namespace EMNetChain {
         public static extern EmnetResult emnet_call_wait(CallHandle call, int timeout_ms, out IntPtr answer);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern void emnet_call_free(IntPtr call);
+        [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
+        public static extern EmnetResult emnet_request(NodeHandle node, ulong to, ref byte data, UIntPtr size, uint limit_ms, out CallHandle call);
+        [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
+        public static extern EmnetResult emnet_respond(NodeHandle node, ulong id, ulong request, ref byte data, UIntPtr size, int timeout_ms);
+        [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
+        public static extern EmnetResult emnet_reject(NodeHandle node, ulong id, ulong request, byte[] reason, int timeout_ms);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]
         public static extern EmnetResult emnet_members(NodeHandle node, out CallHandle call);
         [DllImport(Library, CallingConvention = CallingConvention.Cdecl)]

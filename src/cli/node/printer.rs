@@ -164,7 +164,10 @@ impl Printer {
                 &json!({"event": "host", "id": id.to_string(), "epoch": epoch}),
             ),
             // The command sends only broadcasts, and does not ask for these.
-            NodeEvent::Unreached { .. } | NodeEvent::Updated(_) | NodeEvent::State(_) => Ok(()),
+            NodeEvent::Unreached { .. }
+            | NodeEvent::Request { .. }
+            | NodeEvent::Updated(_)
+            | NodeEvent::State(_) => Ok(()),
             NodeEvent::WatchFailed(error) => self.print(
                 &format!("* {error}"),
                 &json!({"event": "no_members", "why": error.to_string()}),

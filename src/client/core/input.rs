@@ -16,7 +16,7 @@ use super::{
 use crate::{
     base::ids::{MemberId, Part},
     client::event::Trouble,
-    wire::{Object, WireError, v2::Secret},
+    wire::{Object, WireError, call::CallTag, v2::Secret},
 };
 
 /// An event for the state machine.
@@ -24,6 +24,10 @@ use crate::{
 pub(crate) enum Input<'a> {
     /// The application sends a message end to end, to one member or to all.
     Reliable(SubmittedMessage),
+    /// The application begins a call to a member. [`Self::Reliable`] brings the request.
+    Call(MemberId, CallTag),
+    /// It no longer waits for the call with this number.
+    CancelCall(u64),
     /// The application sends an unreliable message to one member or to all.
     Unreliable { to: Option<MemberId>, bytes: &'a [u8] },
     /// A datagram arrived on one of the two sockets.

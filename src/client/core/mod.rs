@@ -55,6 +55,7 @@ use super::{
     link_stats::LinkStats,
     members::Departure,
     node_event::NodeEvent,
+    request::RequestResult,
 };
 use crate::{
     base::{
@@ -137,6 +138,8 @@ impl Core {
         let Self { service, links, messaging, shutdown, .. } = self;
         match input {
             Input::Reliable(message) => messaging.step(StepInput::Reliable(message), links),
+            Input::Call(to, tag) => messaging.begin_call(to, tag),
+            Input::CancelCall(number) => messaging.cancel_call(number),
             Input::Unreliable { to, bytes } => {
                 messaging.step(StepInput::Unreliable { to, bytes }, links)
             }
@@ -578,6 +581,10 @@ impl Core {
 
     pub(super) fn try_flush_to(&mut self, flush: &mut RecipientFlush) -> bool {
         self.messaging.try_flush_to(flush)
+    }
+
+    pub(super) fn take_ended_calls(&mut self) -> Vec<(u64, RequestResult)> {
+        self.messaging.take_ended_calls()
     }
 
     pub(super) fn take_recipient_losses(&mut self) -> RecipientLosses {

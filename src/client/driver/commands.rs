@@ -21,7 +21,9 @@ use crate::{
         core::messaging::{LossTally, RecipientLosses, SubmittedMessage},
         event::LinkInfo,
         link_stats::LinkStats,
+        request::RequestResult,
     },
+    wire::call::CallTag,
 };
 
 /// A command about the messages for a neighbour. These wait while a side's send queue is full.
@@ -36,6 +38,7 @@ pub(crate) enum NeighbourCommand {
 #[derive(Debug)]
 pub(crate) enum ReliableCommand {
     Send(SubmittedMessage),
+    Call { to: MemberId, tag: CallTag, done: oneshot::Sender<RequestResult> },
     Flush { to: Option<MemberId>, done: oneshot::Sender<()> },
 }
 
@@ -69,6 +72,7 @@ pub(crate) struct NodeShared {
     pub(crate) link_stats: Mutex<BTreeMap<MemberId, LinkStats>>,
     /// Frames that were dropped for a wrong signature or seal.
     pub(crate) rejected: AtomicU64,
+    pub(crate) next_call: AtomicU64,
     pub(crate) reader: Arc<ReaderSignals>,
     pub(crate) send_budget: SendBudget,
 }

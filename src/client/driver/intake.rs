@@ -1,11 +1,16 @@
 //! Passes the application's commands to the core as it has room for them, and answers flushes.
 
+use std::collections::BTreeMap;
+
 use tokio::sync::{mpsc, oneshot};
 
 use super::commands::{NeighbourCommand, NodeShared, ReliableCommand, UnreliableCommand};
 use crate::{
-    base::{clock, mutex},
-    client::core::{Core, FlushMark, Input, messaging::RecipientFlush},
+    base::{clock, limits::REQUESTS_PENDING_MAX, mutex},
+    client::{
+        core::{Core, FlushMark, Input, messaging::RecipientFlush},
+        request::RequestResult,
+    },
 };
 
 /// Commands after which the core is driven, even if more are waiting.
@@ -21,6 +26,7 @@ pub(crate) struct CommandIntake {
     chain_flushes: Vec<(u64, oneshot::Sender<()>)>,
     neighbour_flushes: Vec<(FlushMark, oneshot::Sender<()>)>,
     recipient_flushes: Vec<(RecipientFlush, oneshot::Sender<()>)>,
+    calls: BTreeMap<u64, oneshot::Sender<RequestResult>>,
 }
 
 /// A command of any kind.
@@ -45,6 +51,7 @@ impl CommandIntake {
             chain_flushes,
             neighbour_flushes,
             recipient_flushes: Vec::new(),
+            calls: BTreeMap::new(),
         }
     }
 
@@ -108,6 +115,13 @@ impl CommandIntake {
             AnyCommand::Reliable(ReliableCommand::Send(message)) => {
                 core.handle(Input::Reliable(message), now);
             }
+            AnyCommand::Reliable(ReliableCommand::Call { to, tag, done }) => {
+                if self.calls.len() >= REQUESTS_PENDING_MAX {
+                    self.complete_calls(core);
+                }
+                self.calls.insert(tag.number, done);
+                core.handle(Input::Call(to, tag), now);
+            }
             AnyCommand::Reliable(ReliableCommand::Flush { to: Some(to), done }) => {
                 self.recipient_flushes
                     .push((RecipientFlush::new(to, core.end_to_end_mark()), done));
@@ -121,8 +135,19 @@ impl CommandIntake {
         }
     }
 
-    /// Publishes the losses so far, and answers the flushes that have nothing left to wait for.
+    /// Passes on the results of calls, and cancels the calls that nobody waits for.
+    fn complete_calls(&mut self, core: &mut Core) {
+        for (number, result) in core.take_ended_calls() {
+            self.calls.remove(&number).map(|done| done.send(result));
+        }
+        for (number, _) in self.calls.extract_if(.., |_, done| done.is_closed()) {
+            core.handle(Input::CancelCall(number), clock::now());
+        }
+    }
+
+    /// Publishes the losses so far, and answers the calls and flushes that have ended.
     pub(super) fn complete_flushes(&mut self, core: &mut Core, shared: &NodeShared) {
+        self.complete_calls(core);
         let settled = (self.chain_flushes)
             .extract_if(.., |(count, done)| done.is_closed() || core.try_flush_end_to_end(*count));
         let mut complete = Vec::from_iter(settled.map(|(_, done)| done));

@@ -84,8 +84,10 @@ impl EventLane {
 }
 
 fn cost(event: &NodeEvent) -> usize {
-    let state = if let NodeEvent::State(state) = event { state.data.len() } else { 0 };
-    EVENT_BYTES + if let NodeEvent::Message { bytes, .. } = event { bytes.len() } else { state }
+    if let NodeEvent::Message { bytes, .. } | NodeEvent::Request { bytes, .. } = event {
+        return EVENT_BYTES + bytes.len();
+    }
+    EVENT_BYTES + if let NodeEvent::State(state) = event { state.data.len() } else { 0 }
 }
 
 /// What both ends of the queue share. Unreliable messages are kept apart, so that the oldest can be
@@ -96,6 +98,9 @@ struct UnreadEvents {
     unreliable: EventLane,
     arrivals: u64,
     reader: Option<Waker>,
+    /// The task that waits in [`NodeEventReceiver::poll_request`].
+    handler: Option<Waker>,
+    has_reader: bool,
     /// Whether either end has been dropped.
     is_closed: bool,
 }
@@ -103,8 +108,25 @@ struct UnreadEvents {
 impl UnreadEvents {
     /// Takes the event that has arrived first.
     fn pop(&mut self) -> Option<NodeEvent> {
+        self.has_reader = true;
         let is_unreliable = self.unreliable.first_number() < self.reliable.first_number();
         if is_unreliable { self.unreliable.pop() } else { self.reliable.pop() }
+    }
+
+    /// Takes the first request that would overtake no message of its sender.
+    fn pop_request(&mut self) -> Option<NodeEvent> {
+        let mut senders = BTreeSet::new();
+        let at = self.reliable.events.iter().position(|(_, event)| {
+            if let NodeEvent::Message { from: Some(from), .. } = event
+                && self.has_reader
+            {
+                senders.insert(from);
+            }
+            matches!(event, NodeEvent::Request { from, .. } if !senders.contains(from))
+        })?;
+        let (_, request) = self.reliable.events.remove(at)?;
+        self.reliable.bytes -= cost(&request);
+        Some(request)
     }
 }
 
@@ -142,7 +164,7 @@ impl NodeSink {
             return;
         }
         unread.arrivals += 1;
-        let number = unread.arrivals;
+        let (number, is_request) = (unread.arrivals, matches!(event, NodeEvent::Request { .. }));
         let is_over =
             unread.reliable.bytes + cost(&event) > self.capacity.saturating_add(OVERFLOW_BYTES);
         if matches!(event, NodeEvent::Message { is_reliable: false, .. }) {
@@ -158,7 +180,7 @@ impl NodeSink {
         } else {
             unread.reliable.push(number, event);
         }
-        wake_reader(unread);
+        wake_readers(unread, is_request);
     }
 }
 
@@ -166,17 +188,15 @@ impl Drop for NodeSink {
     fn drop(&mut self) {
         let mut unread = mutex::lock(&self.unread);
         unread.is_closed = true;
-        wake_reader(unread);
+        wake_readers(unread, true);
     }
 }
 
 /// Unlocks the queue first, because a waker may run the application's code.
-fn wake_reader(mut unread: MutexGuard<'_, UnreadEvents>) {
-    let reader = unread.reader.take();
+fn wake_readers(mut unread: MutexGuard<'_, UnreadEvents>, wakes_handler: bool) {
+    let wakers = [unread.reader.take(), unread.handler.take_if(|_| wakes_handler)];
     drop(unread);
-    if let Some(reader) = reader {
-        reader.wake();
-    }
+    wakers.into_iter().flatten().for_each(Waker::wake);
 }
 
 /// A `Node`'s end of the queue.
@@ -206,6 +226,17 @@ impl NodeEventReceiver {
         drop(unread);
         turn.made_progress();
         Poll::Ready(event.inspect(|event| self.mark_read(event)))
+    }
+
+    pub(crate) fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
+        let mut unread = mutex::lock(&self.unread);
+        let request = unread.pop_request();
+        if request.is_none() && !unread.is_closed {
+            unread.handler = Some(context.waker().clone());
+            return Poll::Pending;
+        }
+        drop(unread);
+        Poll::Ready(request.inspect(|request| self.mark_read(request)))
     }
 
     pub(crate) fn try_next(&mut self) -> Option<NodeEvent> {

@@ -1,6 +1,7 @@
 //! [`Node`], the handle that [`ChainBuilder`](super::ChainBuilder) returns.
 
 mod blocking;
+mod calls;
 mod error;
 mod room;
 mod sender;
@@ -71,6 +72,13 @@ impl Node {
     /// Returns the next event without waiting, or `None` if no event is queued.
     pub fn try_next(&mut self) -> Option<NodeEvent> {
         self.events.try_next()
+    }
+
+    /// Takes a request ahead of other events, for a handler that must run while the program's loop
+    /// over the events waits in a call. If that loop exists, no request overtakes its sender.
+    #[doc(hidden)]
+    pub fn poll_request(&mut self, context: &mut Context<'_>) -> Poll<Option<NodeEvent>> {
+        self.events.poll_request(context)
     }
 
     /// Returns a handle for sending from other tasks and threads.

@@ -27,6 +27,7 @@ use crate::{
         members::{Host, Member, MembersError},
         send_error::SendError,
     },
+    wire::call::CallTag,
 };
 
 /// A handle that sends messages and makes requests for a [`Node`](super::Node), from any task or
@@ -78,7 +79,7 @@ impl NodeSender {
         &self,
         message: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.submit(None, message, false).await
+        self.submit(None, message, None, false).await
     }
 
     /// Sends a message of up to 16 MiB reliably to one member, which may be this node. Like
@@ -115,7 +116,7 @@ impl NodeSender {
         to: MemberId,
         message: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
-        self.submit(Some(to), message, false).await
+        self.submit(Some(to), message, None, false).await
     }
 
     /// Like [`Self::send_to`], but queues the message first and waits for room afterwards, so that
@@ -123,7 +124,7 @@ impl NodeSender {
     /// call. It is not cancel safe.
     #[doc(hidden)]
     pub async fn send_to_in_order(&self, to: MemberId, message: Vec<u8>) -> Result<(), SendError> {
-        self.submit(Some(to), message, true).await?;
+        self.submit(Some(to), message, None, true).await?;
         // The message was accepted, even if the node ends during this wait.
         let _ = self.shared().send_budget.acquire(BudgetClaim::new(BudgetLane::Repay(to), 0)).await;
         Ok(())
@@ -501,7 +502,7 @@ impl NodeSender {
         self.status.has_changed().is_err()
     }
 
-    fn ended(&self) -> SendError {
+    pub(super) fn ended(&self) -> SendError {
         self.shared().why_gone(SendError::Ended, SendError::Crashed)
     }
 
@@ -514,10 +515,11 @@ impl NodeSender {
         &self.shared
     }
 
-    async fn submit(
+    pub(super) async fn submit(
         &self,
         to: Option<MemberId>,
         bytes: impl AsRef<[u8]> + Into<Vec<u8>>,
+        call: Option<CallTag>,
         may_overdraw: bool,
     ) -> Result<(), SendError> {
         let called_at = clock::now();
@@ -526,7 +528,7 @@ impl NodeSender {
         let claim = BudgetClaim { lane: BudgetLane::Send(to), payload, may_overdraw };
         let permit =
             Box::new(self.shared().send_budget.acquire(claim).await.map_err(|_| self.ended())?);
-        self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at, permit })
+        self.enqueue(SubmittedMessage { to, bytes: bytes.into(), call, called_at, permit })
     }
 
     fn try_submit(
@@ -538,7 +540,13 @@ impl NodeSender {
         self.check_alive()?;
         let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.as_ref().len());
         let permit = Box::new(self.shared().send_budget.try_acquire(claim)?);
-        self.enqueue(SubmittedMessage { to, bytes: bytes.into(), called_at: clock::now(), permit })
+        self.enqueue(SubmittedMessage {
+            to,
+            bytes: bytes.into(),
+            call: None,
+            called_at: clock::now(),
+            permit,
+        })
     }
 
     fn enqueue(&self, message: SubmittedMessage) -> Result<(), SendError> {

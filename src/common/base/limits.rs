@@ -390,6 +390,17 @@ pub const LINK_MESSAGE_BYTES_MAX: usize = 1200;
 /// The longest reliable message of a `Node`, in bytes.
 pub const RELIABLE_BYTES_MAX: usize = 16 << 20;
 
+/// How long a call to another member waits for its answer: by default, and at most.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+pub const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(3600);
+
+/// The calls that a node may have pending, and the unanswered requests that it takes from one
+/// member.
+pub const REQUESTS_PENDING_MAX: usize = 1024;
+
+/// The text with which a recipient rejects a request is cut to this many bytes.
+pub const REJECTION_BYTES_MAX: usize = 256;
+
 /// The longest unreliable message of a `Node`, in bytes. With the ids of its
 /// sender and recipient, it fits into `LINK_MESSAGE_BYTES_MAX`.
 pub const UNRELIABLE_BYTES_MAX: usize = 1180;

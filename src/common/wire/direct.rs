@@ -4,6 +4,7 @@
 use bytes::{Buf as _, BufMut as _};
 
 use super::{
+    call::{CALL_TAG_BYTES, tag_bytes},
     certificate::{CERTIFICATE_BYTES, MemberCertificate, take_array},
     delivery::{CHUNK_BYTES, ControlFrame, take_counter},
     frames::put_frame,
@@ -71,15 +72,16 @@ impl MessageOrder {
 /// A piece of a message on the direct stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectFrame<B = Vec<u8>> {
-    /// The order and the length of the message, in its first piece.
-    pub start: Option<(MessageOrder, usize)>,
+    /// In the first piece: the message's order, its length, and whether it belongs to a call.
+    pub start: Option<(MessageOrder, usize, bool)>,
     pub bytes: B,
 }
 
 impl<B: AsRef<[u8]>> DirectFrame<B> {
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_frame(out, if self.start.is_some() { b'M' } else { b'+' }, |out| {
-            if let Some((order, length)) = self.start {
+        let kind = self.start.map_or(b'+', |(.., is_call)| if is_call { b'R' } else { b'M' });
+        put_frame(out, kind, |out| {
+            if let Some((order, length, _)) = self.start {
                 order.put(out);
                 out.put_u32(length as u32);
             }
@@ -91,7 +93,7 @@ impl<B: AsRef<[u8]>> DirectFrame<B> {
 impl DirectFrame {
     pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
-            b'M' => Some(ORDER_BYTES + 4 + CHUNK_BYTES),
+            b'M' | b'R' => Some(ORDER_BYTES + 4 + CHUNK_BYTES),
             b'+' => Some(CHUNK_BYTES),
             _ => None,
         }
@@ -99,11 +101,12 @@ impl DirectFrame {
 
     pub fn parse(kind: u8, mut body: &[u8]) -> Option<Self> {
         let mut start = None;
-        if kind == b'M' {
+        if kind != b'+' {
             let (order, length) =
                 (MessageOrder::take(&mut body)?, body.try_get_u32().ok()? as usize);
-            (body.len()..=RELIABLE_BYTES_MAX).contains(&length).then_some(())?;
-            start = Some((order, length));
+            let longest = RELIABLE_BYTES_MAX + tag_bytes(kind == b'R');
+            (body.len()..=longest).contains(&length).then_some(())?;
+            start = Some((order, length, kind == b'R'));
         }
         Some(Self { start, bytes: body.to_vec() })
     }
@@ -123,6 +126,8 @@ pub enum ControlStreamFrame {
     Chain(ControlFrame),
     /// The certificate of the node that sends this frame.
     Hello(MemberCertificate),
+    /// The writer reads the messages of calls.
+    Calls,
     Ack(DirectAck),
     /// The writer's uptime in milliseconds.
     Clock(u64),
@@ -134,6 +139,7 @@ impl ControlStreamFrame {
     pub fn length_max(kind: u8) -> Option<usize> {
         match kind {
             b'i' => Some(CERTIFICATE_BYTES),
+            b'C' => Some(0),
             b't' => Some(8),
             b'q' => Some(16),
             b'a' => Some(SHORT_PROGRESS_BYTES_MAX),
@@ -147,6 +153,7 @@ impl ControlStreamFrame {
         match self {
             Self::Chain(frame) => frame.encode(out),
             Self::Tree(frame) => frame.encode(out),
+            Self::Calls => put_frame(out, b'C', |_| {}),
             Self::Clock(uptime) => put_frame(out, b't', |out| out.put_u64(*uptime)),
             Self::Neighbours(report) => put_frame(out, b'n', |out| put_report(out, report)),
             Self::Hello(certificate) => put_frame(out, b'i', |out| certificate.encode(out)),
@@ -165,6 +172,7 @@ impl ControlStreamFrame {
                 next: MessageNumber(take_counter(body)?),
                 lost: take_counter(body)?,
             })),
+            b'C' => Some(Self::Calls),
             b't' => take_counter(body).map(Self::Clock),
             b'a' => ControlFrame::parse_short(body).map(Self::Chain),
             b'n' => take_report(body).map(Self::Neighbours),
@@ -215,6 +223,9 @@ pub const SEALED_HEADER_BYTES: usize = ORDER_BYTES + 8;
 /// The first byte of an encrypted message (an envelope) that continues in the log's next message.
 const SPLIT: u8 = 1;
 
+/// The bit in that byte which says that the envelope is sealed for a call.
+pub const CALL_ENVELOPE: u8 = 2;
+
 /// The unencrypted start of an envelope, which is an addressed message that is encrypted for its
 /// recipient. The ciphertext of a [`SealedHeader`] and the message follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -251,16 +262,22 @@ pub fn encode_probe() -> Vec<u8> {
 }
 
 /// If an encrypted message is too long for one message of a log, removes its first `ENVELOPE_BYTES`
-/// and returns them, marked as continued. Otherwise returns `None`.
+/// and any tag's length, and returns them, marked as continued. Otherwise returns `None`.
 pub fn split_envelope(envelope: &mut Vec<u8>) -> Option<Vec<u8>> {
     (envelope.len() > RELIABLE_BYTES_MAX).then(|| {
-        envelope[0] = SPLIT;
-        envelope.drain(..ENVELOPE_BYTES).collect()
+        let length = ENVELOPE_BYTES + tag_bytes(is_call_envelope(envelope));
+        envelope[0] |= SPLIT;
+        envelope.drain(..length).collect()
     })
 }
 
 pub fn is_envelope_start(message: &[u8]) -> bool {
     message.len() == ENVELOPE_BYTES && message[0] == SPLIT
+        || message.len() == ENVELOPE_BYTES + CALL_TAG_BYTES && message[0] == SPLIT | CALL_ENVELOPE
+}
+
+pub fn is_call_envelope(envelope: &[u8]) -> bool {
+    envelope.first().is_some_and(|flags| flags & CALL_ENVELOPE != 0)
 }
 
 /// The metadata that is encrypted together with an envelope's message.

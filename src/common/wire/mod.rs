@@ -44,6 +44,8 @@
 
 mod address;
 #[cfg(feature = "client")]
+pub mod call;
+#[cfg(feature = "client")]
 pub mod certificate;
 pub mod chain;
 pub mod decoder;

@@ -59,7 +59,7 @@ pub struct emnet_answer {
     pub(crate) version: u64,
     /// After a failed flush: how many messages it concerns, or 0 if that is unknown.
     pub(crate) messages: u64,
-    /// The room's state.
+    /// The room's state, or the answer to a request.
     pub(crate) bytes: emnet_bytes,
     /// The members, in the order in which they joined.
     pub(crate) members: emnet_member_list,
@@ -70,6 +70,8 @@ pub struct emnet_answer {
     pub(crate) is_expected: bool,
     /// Whether the room is closed to newcomers.
     pub(crate) is_closed: bool,
+    /// After a failed request: false if the recipient's program has not got it, and never will.
+    pub(crate) may_be_handled: bool,
 }
 
 /// The end of a call. A failed flush has both an answer and a failure.

@@ -37,7 +37,8 @@ impl OutcomeWriter {
 
 impl Drop for OutcomeWriter {
     fn drop(&mut self) {
-        self.finish(CallOutcome::failed(Failure::ended()));
+        let answer = emnet_answer { may_be_handled: true, ..Default::default() };
+        self.finish(CallOutcome { answer, failure: Some(Failure::ended()) });
     }
 }
 

@@ -71,6 +71,15 @@ pub enum emnet_result {
     EMNET_UNSUPPORTED = 47,
     /// The service could not be reached for 15 seconds. The node keeps trying to reach it.
     EMNET_UNAVAILABLE = 48,
+
+    /// Request: the recipient has rejected it. emnet_last_error() has the recipient's reason.
+    EMNET_REJECTED = 60,
+    /// Request: no answer has come in time.
+    EMNET_TIMEOUT = 61,
+    /// Request: the recipient has left or restarted, or never was in the room.
+    EMNET_GONE = 62,
+    /// Request: the recipient takes no requests.
+    EMNET_NO_HANDLER = 63,
 }
 
 impl emnet_result {

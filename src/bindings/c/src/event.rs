@@ -90,6 +90,8 @@ pub enum emnet_event_kind {
     /// The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
     /// "silent", "restarted" or "replaced".
     EMNET_EVENT_DOWN = 16,
+    /// The member `id` waits for emnet_respond() or emnet_reject(): `request`, `bytes`, `key`.
+    EMNET_EVENT_REQUEST = 17,
 }
 
 /// An event, which is read-only. The fields that its kind does not name are zero, empty, NULL or
@@ -103,7 +105,7 @@ pub struct emnet_event {
     result: emnet_result,
     /// The member that the event is about.
     id: emnet_id,
-    /// A message, or the room's state.
+    /// A message, a request, or the room's state.
     bytes: emnet_bytes,
     /// An English description for developers and logs. Its wording may change.
     text: emnet_text,
@@ -134,6 +136,8 @@ pub struct emnet_event {
     is_encrypted: bool,
     /// Whether the message was sent reliably.
     is_reliable: bool,
+    /// The caller's number for its request.
+    request: u64,
 }
 
 impl emnet_event {
@@ -146,6 +150,12 @@ impl emnet_event {
                 is_broadcast,
                 is_reliable,
                 ..Self::about(EMNET_EVENT_MESSAGE, from)
+            },
+            NodeEvent::Request { id, from, key, bytes, .. } => Self {
+                request: id.number,
+                bytes: emnet_bytes::new(bytes),
+                key: emnet_text::new(key),
+                ..Self::about(EMNET_EVENT_REQUEST, from)
             },
             NodeEvent::Gap { from, messages, .. } => {
                 Self { messages, ..Self::about(EMNET_EVENT_GAP, from) }

@@ -20,6 +20,7 @@ mod event;
 mod send;
 
 mod call;
+mod request;
 mod room;
 mod stats;
 

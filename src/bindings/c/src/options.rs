@@ -70,6 +70,8 @@ pub enum emnet_option {
     /// Flag: joins the oldest open room of this name that has a free seat, or else a new room. It
     /// needs EMNET_OPTION_SEATS.
     EMNET_OPTION_QUICK_MATCH = 208,
+    /// Flag: adds the event REQUEST. Without it, a request to this node fails at once.
+    EMNET_OPTION_TAKE_REQUESTS = 209,
 }
 
 type SetText = fn(ChainBuilder, &str) -> Result<ChainBuilder, Failure>;
@@ -121,6 +123,7 @@ const NUMBERS: [(emnet_option, u64, SetNumber); 13] = [
     (EMNET_OPTION_DIRECT_LINKS, 1, |builder, flag| builder.direct_links(flag == 1)),
     (EMNET_OPTION_RECEIVE, 1, |builder, flag| builder.receive(flag == 1)),
     (EMNET_OPTION_QUICK_MATCH, 1, |builder, flag| builder.quick_match(flag == 1)),
+    (EMNET_OPTION_TAKE_REQUESTS, 1, |builder, flag| builder.take_requests(flag == 1)),
 ];
 
 /// A set of options, which may serve any number of joins.

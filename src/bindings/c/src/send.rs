@@ -163,7 +163,7 @@ pub extern "C" fn emnet_flush_to(
     })
 }
 
-fn send(
+pub(crate) fn send(
     node: Option<&emnet_node>,
     timeout_ms: i32,
     submit: impl AsyncFnOnce(&NodeSender) -> Result<(), SendError>,

@@ -1,6 +1,6 @@
 //! Converts and checks the arguments of Python calls.
 
-use std::{fs::File, io::Read as _, path::PathBuf};
+use std::{fs::File, io::Read as _, path::PathBuf, time::Duration};
 
 use emnetchain_client::{
     argument::is_clipped,
@@ -185,6 +185,15 @@ pub(crate) fn part(Text(text): &Text) -> PyResult<Part> {
 
 pub(crate) fn member_id(Text(text): &Text) -> PyResult<MemberId> {
     text.parse().map_err(|error| PyValueError::new_err(format!("{error}, not {}", quote(text))))
+}
+
+/// Converts seconds. The client checks the upper limit.
+pub(crate) fn duration(name: &str, seconds: f64) -> PyResult<Duration> {
+    match Duration::try_from_secs_f64(seconds) {
+        Ok(duration) => Ok(duration),
+        Err(_) if seconds > 0.0 => Ok(Duration::MAX),
+        Err(_) => Err(PyValueError::new_err(format!("{name} is in seconds, not {seconds}"))),
+    }
 }
 
 /// Quotes the beginning of an invalid argument, which may be of any length.

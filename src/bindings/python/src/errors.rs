@@ -4,7 +4,10 @@ use std::{error::Error as _, sync::Arc};
 
 use emnetchain_client::{
     OverLimit,
-    client::{CloseMode, DeliveryError, JoinFailed, MembersError, RoomError, Status, Trouble},
+    client::{
+        CloseMode, DeliveryError, JoinFailed, MembersError, RequestError, RoomError, Status,
+        Trouble,
+    },
 };
 use emnetchain_guest::with_last_panic;
 use pyo3::{
@@ -19,6 +22,7 @@ mod class {
     import_exception!(emnetchain._errors, Crashed);
     import_exception!(emnetchain._errors, DeliveryError);
     import_exception!(emnetchain._errors, MembersError);
+    import_exception!(emnetchain._errors, RequestError);
     import_exception!(emnetchain._errors, RoomError);
     import_exception!(socket, gaierror);
 }
@@ -87,6 +91,10 @@ pub(crate) fn room(error: RoomError, trouble: Option<&Trouble>) -> PyErr {
     let trouble =
         trouble.filter(|_| matches!(error, RoomError::Unavailable | RoomError::Unconfirmed));
     class::RoomError::new_err((explain(&error.to_string(), trouble), error.as_str()))
+}
+
+pub(crate) fn request(error: RequestError) -> PyErr {
+    class::RequestError::new_err((error.to_string(), error.kind.as_str(), error.may_be_handled))
 }
 
 pub(crate) fn too_large(value: OverLimit) -> PyErr {

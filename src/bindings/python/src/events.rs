@@ -69,6 +69,9 @@ fn node_event<'py>(py: Python<'py>, (event, why): &ExplainedEvent) -> Object<'py
             let key = key.map(|key| key.to_string());
             new!(py, Received(text(from), PyBytes::new(py, bytes), is_broadcast, key, is_reliable))
         }
+        NodeEvent::Request { id, from, key, bytes, .. } => {
+            new!(py, Request(from.to_string(), PyBytes::new(py, bytes), key.to_string(), id.number))
+        }
         NodeEvent::Gap { from, messages, .. } => new!(py, Gap(text(from), messages)),
         NodeEvent::Unreached { to, messages, is_final, .. } => {
             new!(py, Unreached(to.to_string(), messages, is_final))

@@ -26,6 +26,8 @@ mod _native {
     #[pymodule_export]
     const GRACE_MAX: u64 = emnetchain_client::client::GRACE_MAX.as_secs();
     #[pymodule_export]
+    const REQUEST_TIMEOUT: u64 = limits::REQUEST_TIMEOUT.as_secs();
+    #[pymodule_export]
     const ARGUMENT_BYTES_MAX: usize = limits::ARGUMENT_BYTES_MAX;
     #[pymodule_export]
     const URLS_MAX: usize = emnetchain_client::ADDRESSES_MAX;

@@ -11,7 +11,7 @@ use std::{
 
 use emnetchain_client::client::{
     ChainBuilder, CloseMode, DeliveryError, LinkInfo, LinkStats, MembersError, Node, NodeEvent,
-    NodeSender, Part, PeerInfo, RoomError, SendError, Status, Trouble,
+    NodeSender, Part, PeerInfo, RequestId, RoomError, SendError, Status, Trouble,
 };
 use emnetchain_client::{
     OverLimit,
@@ -87,6 +87,7 @@ impl NodeHandle {
         watch_room: bool,
         grace: f64,
         watch_away: bool,
+        take_requests: bool,
     ) -> PyResult<Operation> {
         options.check_secret()?;
         let abandon_mode = options.abandon_mode();
@@ -100,7 +101,8 @@ impl NodeHandle {
             .access_token(access_token.0)
             .watch_room(watch_room)
             .grace(Duration::from_secs_f64(grace))
-            .watch_away(watch_away);
+            .watch_away(watch_away)
+            .take_requests(take_requests);
         let builder = event_queue_bytes.into_iter().fold(builder, ChainBuilder::event_queue_bytes);
         Ok(engine::start(async move {
             let node = builder.join().await?;
@@ -162,6 +164,44 @@ impl NodeHandle {
             sent.map_err(|error| shared.send_error(error))
         })?;
         waiting.map(|operation| self.awaiting(Awaited::Room, operation)).transpose()
+    }
+
+    fn call(&self, to: Text, data: &Bound<'_, PyAny>, timeout: f64) -> PyResult<Operation> {
+        let (to, timeout) = (arguments::member_id(&to)?, arguments::duration("timeout", timeout)?);
+        let (shared, bytes) =
+            (Arc::clone(self.running()?), arguments::message(data, RELIABLE_BYTES_MAX)?);
+        Ok(Operation::new(async move {
+            shared.sender.request_within(to, bytes, timeout).await.map_err(errors::request)
+        }))
+    }
+
+    /// With a `reason`, it rejects the request instead.
+    fn respond(
+        &self,
+        (from, number): (Text, u64),
+        data: &Bound<'_, PyAny>,
+        reason: Option<Text>,
+    ) -> PyResult<Option<Operation>> {
+        let id = RequestId { from: arguments::member_id(&from)?, number };
+        let (shared, bytes) =
+            (Arc::clone(self.running()?), arguments::message(data, RELIABLE_BYTES_MAX)?);
+        let waiting = Operation::unless_ready(async move {
+            let sent = match reason {
+                Some(reason) => shared.sender.reject(id, &reason.0).await,
+                None => shared.sender.respond(id, bytes).await,
+            };
+            sent.map_err(|error| shared.send_error(error))
+        })?;
+        waiting.map(|operation| self.awaiting(Awaited::Room, operation)).transpose()
+    }
+
+    /// Waits for a request that a handler may take ahead of unread events; `None` at the end.
+    fn next_request(&self) -> PyResult<Operation> {
+        let shared = Arc::clone(self.shared()?);
+        Ok(Operation::new(poll_fn(move |context| {
+            let polled = lock(&shared.reader).node.as_mut().map(|node| node.poll_request(context));
+            polled.unwrap_or(Poll::Ready(None)).map(|it| Ok(it.map(|it| shared.explain(it))))
+        })))
     }
 
     fn send_to_neighbour(
@@ -248,11 +288,7 @@ impl NodeHandle {
 
     fn remove_member(&self, id: Text, reason: Text, ban: f64) -> PyResult<Operation> {
         let id = arguments::member_id(&id)?;
-        let ban = match Duration::try_from_secs_f64(ban) {
-            Ok(ban) => ban,
-            Err(_) if ban > 0.0 => Duration::MAX,
-            Err(_) => return Err(PyValueError::new_err(format!("ban is in seconds, not {ban}"))),
-        };
+        let ban = arguments::duration("ban", ban)?;
         OverLimit::check_removal(&reason.0, ban).map_err(errors::too_large)?;
         self.in_room(|node| async move { node.remove_member(id, reason.0, ban).await })
     }

@@ -7,6 +7,7 @@ interface Types {
   string: string;
   number: number;
   boolean: boolean;
+  function: unknown;
 }
 
 /** `advice` continues the error's sentence. */

@@ -205,6 +205,9 @@ export class WorkerConnection {
       case "answer":
         this.#settle(report.id, JSON.parse(report.outcome) as Outcome);
         break;
+      case "reply":
+        this.#settle(report.id, { value: report.bytes });
+        break;
       case "taken":
         this.#unreliable.taken[0] = report.count;
         break;

@@ -4,6 +4,7 @@ export interface ErrorFields {
   message: string;
   messages?: number;
   isExpected?: boolean;
+  mayBeHandled?: boolean;
   cause?: unknown;
 }
 
@@ -15,13 +16,21 @@ export class EMNetChainError extends Error {
   readonly messages: number | null;
   /** For a failed delivery: whether no member that the page could count on has missed one. */
   readonly isExpected: boolean;
+  /** For a failed `request`: false if the recipient's program has not got it, and never will. */
+  readonly mayBeHandled: boolean;
 
-  constructor({ code, message, messages, isExpected, cause }: ErrorFields) {
+  constructor({ code, message, messages, isExpected, mayBeHandled, cause }: ErrorFields) {
     super(message, cause === undefined ? {} : { cause });
     this.code = code;
     this.messages = messages ?? null;
     this.isExpected = isExpected ?? false;
+    this.mayBeHandled = mayBeHandled ?? (code === "ended" || code === "failed");
   }
+}
+
+/** `onRequest` throws this to reject its request. The caller gets the message. */
+export class Rejection extends Error {
+  override readonly name = "Rejection";
 }
 
 /** @internal */

@@ -1,7 +1,7 @@
 // The events of a node, and the values in them. ../src/events.rs makes their fields.
 
 import type { EMNetChainError } from "./error.js";
-import type { Bytes } from "./payload.js";
+import type { Bytes, Data } from "./payload.js";
 
 /** A node that the service counts as present in the room. */
 export interface Member {
@@ -61,6 +61,14 @@ export interface LinkStats {
 interface EventFields {
   /** The message is verified: it is from the member with that `key`, and unaltered. */
   message: Payload & { from: string; key: string; isBroadcast: boolean; isReliable: boolean };
+  /** With `takeRequests`: a member waits for an answer. A second answer is dropped, and so is a late one. */
+  request: Payload & {
+    from: string;
+    key: string;
+    respond: (data?: Data) => Promise<void>;
+    /** Fails the call with the first 256 bytes of the reason. */
+    reject: (reason: string) => Promise<void>;
+  };
   /** Up to this many reliable messages of a sender were missed here. */
   gap: { from: string | null; messages: number };
   /** Messages of this node have not met their addressee. If final, they never will. */

@@ -11,6 +11,7 @@ import { claimIdentity, type Lease, predecessorEnded } from "./identity.js";
 import type { EngineCode, JoinRequest } from "./messages.js";
 import { type CallOptions, Node } from "./node.js";
 import type { EngineThread } from "./platform.js";
+import type { RequestHandler } from "./requests.js";
 import { unlessAborted } from "./waiting.js";
 import { Warnings } from "./warnings.js";
 
@@ -55,6 +56,10 @@ export interface JoinOptions extends CallOptions {
   graceMs?: number;
   /** Adds the events `away` and `back`, and keeps the node's property `away`. */
   watchAway?: boolean;
+  /** Adds the event `request`. Without it or `onRequest`, a call to this node fails at once. */
+  takeRequests?: boolean;
+  /** Gets each request in place of that event, even while a loop over the events waits in a call. */
+  onRequest?: RequestHandler;
   /** In Node.js, a file that keeps the node's secret and key. It is created if it is missing. */
   identityFile?: string;
 }
@@ -74,8 +79,9 @@ const OPTION_TYPES: Record<string, OptionType | undefined> = {
   receive: "boolean",
   graceMs: "number",
   watchAway: "boolean",
+  takeRequests: "boolean",
   identityFile: "string",
-} satisfies Record<keyof Omit<JoinOptions, "signal">, OptionType>;
+} satisfies Record<keyof Omit<JoinOptions, "signal" | "onRequest">, OptionType>;
 
 /** A misspelt `accessToken` must not pass in silence. Returns options that are cheap to copy. */
 function checkOptions(options: JoinOptions): JoinOptions {
@@ -159,6 +165,7 @@ function enter(
   [engine, thread, lease]: [EngineCode, EngineThread, Lease],
   options: JoinRequest["options"],
   limit: AbortSignal,
+  onRequest?: RequestHandler,
 ): Promise<Node> {
   return new Promise((resolve, reject) => {
     let isJoining = true;
@@ -192,7 +199,7 @@ function enter(
         stop({ code: event.trouble.code, message: event.trouble.text + place, cause: thread.dialError?.() });
       }
     };
-    const [node, withdraw] = Node.start(thread, lease, { engine, options, identity: fromBase64(lease.identity) }, observe);
+    const [node, withdraw] = Node.start(thread, lease, { engine, options, identity: fromBase64(lease.identity) }, observe, onRequest);
     limit.addEventListener("abort", giveUp);
   });
 }
@@ -204,10 +211,12 @@ function enter(
  */
 export async function join(
   url: string | URL | readonly (string | URL)[],
-  { signal, ...given }: JoinOptions = {},
+  { signal, onRequest, ...given }: JoinOptions = {},
 ): Promise<Node> {
   signal?.throwIfAborted();
   const options = checkOptions(given);
+  if (onRequest !== undefined) checkType("the option onRequest", onRequest, "function");
+  const takeRequests = options.takeRequests === true || onRequest !== undefined;
   checkSeats(options.seats);
   const graceMs = checkGrace(options.graceMs);
   const urls = rotateAtRandom(listUrls(url));
@@ -231,7 +240,7 @@ export async function join(
     const [started, addresses] = await Promise.all([ready, unlessAborted(lookup, limit)]);
     limit.throwIfAborted();
     hasNode = true;
-    const node = await enter(started, { ...options, urls, addresses, graceMs }, limit);
+    const node = await enter(started, { ...options, urls, addresses, graceMs, takeRequests }, limit, onRequest);
     // A listener lets the events pass.
     if (options.receive === false) node.addEventListener("close", () => undefined);
     return node;

@@ -11,7 +11,7 @@ export type HostAddress = [host: string, ip: string];
 export interface JoinRequest {
   engine: EngineCode;
   /** `Options` in ../src/lib.rs. */
-  options: { urls: string[]; addresses: HostAddress[]; graceMs: number };
+  options: { urls: string[]; addresses: HostAddress[]; graceMs: number; takeRequests: boolean };
   identity: Uint8Array;
 }
 
@@ -38,6 +38,8 @@ export type Call =
   | "rejected"
   | { flushTo: string }
   | { sendTo: string }
+  | { request: { to: string; timeoutMs: number } }
+  | { respond: { to: string; number: string; reason?: string } }
   | { setAccessToken: string }
   | { setData: string }
   | { setState: { epoch: number; version: number } }
@@ -90,6 +92,7 @@ export type ToPage =
   | { type: "started"; key: string }
   | { type: "done"; ids: number[] }
   | { type: "answer"; id: number; outcome: string }
+  | { type: "reply"; id: number; bytes: Bytes }
   | { type: "taken"; count: number }
   | EventRun
   | { type: "ended"; error?: ErrorFields }

@@ -5,9 +5,9 @@
 
 import { bounded, checkType, invalid } from "./arguments.js";
 import { WorkerConnection } from "./connection.js";
-import { EVENT_BYTES } from "./engine/limits.js";
+import { EVENT_BYTES, REQUEST_TIMEOUT_MS } from "./engine/limits.js";
 import { EMNetChainError, type ErrorFields } from "./error.js";
-import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, RoomState, Trouble } from "./events.js";
+import type { Host, LinkStats, Member, NodeEvent, NodeEventMap, Path, Payload, RoomState, Trouble } from "./events.js";
 import type { Lease } from "./identity.js";
 import type { EventFields } from "./inbox.js";
 import { ownFields, showFields } from "./inspect.js";
@@ -15,6 +15,7 @@ import type { JoinRequest } from "./messages.js";
 import { type Bytes, type Data, LIMITS, snapshot, withBytes } from "./payload.js";
 import type { EngineThread } from "./platform.js";
 import { EventQueue } from "./queue.js";
+import { addAnswers, type RequestHandler } from "./requests.js";
 
 export interface CallOptions {
   signal?: AbortSignal;
@@ -45,9 +46,9 @@ function checkId(id: unknown): string {
 }
 
 /** Returns whole milliseconds that JSON can hold. The engine checks the limit. */
-function checkBan(banMs: number): number {
-  if (checkType("banMs", banMs, "number") >= 0) return Math.round(Math.min(banMs, Number.MAX_SAFE_INTEGER));
-  throw invalid(`banMs is 0 or more milliseconds, not ${String(banMs)}`);
+function checkTime(name: string, time: number): number {
+  if (checkType(name, time, "number") >= 0) return Math.round(Math.min(time, Number.MAX_SAFE_INTEGER));
+  throw invalid(`${name} is 0 or more milliseconds, not ${String(time)}`);
 }
 
 /**
@@ -57,10 +58,7 @@ function checkBan(banMs: number): number {
 export class Node extends EventTarget {
   readonly #connection: WorkerConnection;
   readonly #lease: Lease;
-  readonly #queue = new EventQueue(
-    (event) => this.dispatchEvent(event),
-    (cost) => this.#connection.post({ type: "read", cost }),
-  );
+  readonly #queue: EventQueue;
   readonly #members = new Map<string, Member>();
   readonly #away = new Set<string>();
   #id = "";
@@ -106,8 +104,9 @@ export class Node extends EventTarget {
     lease: Lease,
     request: JoinRequest,
     observe: (event: NodeEvent) => void,
+    onRequest?: RequestHandler,
   ): [Node, () => void] {
-    const node = new Node(thread, lease, request, observe);
+    const node = new Node(thread, lease, request, observe, onRequest);
     const withdraw = (): void => {
       lease.report("withdraw");
       // The service may have admitted the node, and would keep its seat for the whole grace.
@@ -116,8 +115,9 @@ export class Node extends EventTarget {
     return [node, withdraw];
   }
 
-  private constructor(thread: EngineThread, lease: Lease, request: JoinRequest, observe: (event: NodeEvent) => void) {
+  private constructor(thread: EngineThread, lease: Lease, request: JoinRequest, observe: (event: NodeEvent) => void, onRequest?: RequestHandler) {
     super();
+    this.#queue = new EventQueue((event) => this.dispatchEvent(event), (cost) => this.#connection.post({ type: "read", cost }), onRequest);
     this.#connection = new WorkerConnection(thread, request, {
       started: (key) => (this.#key = key),
       event: (fields, bytes) => this.#handleEvent(fields, bytes),
@@ -180,6 +180,15 @@ export class Node extends EventTarget {
   /** Like `broadcast`, privately to one member. A slow member delays only the sends to it. */
   async sendTo(id: string, data: Data, { signal }: CallOptions = {}): Promise<void> {
     await this.#connection.send(bounded(checkId(id)), data, signal);
+  }
+
+  /**
+   * Sends up to 16 MiB to a member, and returns its answer. The request keeps its order among this
+   * node's messages, and is handled at most once. `timeoutMs` is 30,000 by default, and an hour at most.
+   */
+  async request(id: string, data: Data, { signal, timeoutMs = REQUEST_TIMEOUT_MS }: CallOptions & { timeoutMs?: number } = {}): Promise<Payload> {
+    const request = { to: checkId(id), timeoutMs: checkTime("timeoutMs", timeoutMs) };
+    return withBytes({}, (await this.#connection.call({ request }, signal, snapshot(data))) as Bytes) as Payload;
   }
 
   /** Sends up to 1,180 bytes to every other member, like UDP. */
@@ -254,7 +263,7 @@ export class Node extends EventTarget {
     id: string,
     { reason = "", banMs = 0, signal }: CallOptions & { reason?: string; banMs?: number } = {},
   ): Promise<void> {
-    const removal = { id: checkId(id), reason: checkType("the reason", reason, "string"), banMs: checkBan(banMs) };
+    const removal = { id: checkId(id), reason: checkType("the reason", reason, "string"), banMs: checkTime("banMs", banMs) };
     await this.#connection.call({ removeMember: removal }, signal);
   }
 
@@ -322,7 +331,8 @@ export class Node extends EventTarget {
       this.#refusal = { code: event.trouble.code, message: event.trouble.text };
       this.#connection.explainEnd(`the service has refused this node: ${event.trouble.text} (${event.trouble.code})`);
     } else {
-      const hasBytes = type === "message" || type === "state";
+      if (event.type === "request") addAnswers(event, this.#connection);
+      const hasBytes = type === "message" || type === "request" || type === "state";
       this.#emit(hasBytes ? withBytes(event, bytes) : event, EVENT_BYTES + bytes.length);
     }
   }

@@ -2,6 +2,7 @@
 // unreliable messages, of which this queue keeps the newest.
 
 import type { NodeEvent } from "./events.js";
+import { type RequestHandler, serve } from "./requests.js";
 
 /** Reads are reported in steps of this cost, which is far below the worker's window. */
 const REPORT_STEP = 64 * 1024;
@@ -15,6 +16,7 @@ export class EventQueue {
   readonly #events: [NodeEvent, number][] = [];
   readonly #dispatch: (event: NodeEvent) => void;
   readonly #report: (cost: number) => void;
+  readonly #handler: RequestHandler | undefined;
   #unreported = 0;
   #unreliableCost = 0;
   #hasListener = false;
@@ -22,7 +24,8 @@ export class EventQueue {
   /** Set while a loop reads the events. */
   #wakeLoop: (() => void) | null = null;
 
-  constructor(dispatch: (event: NodeEvent) => void, report: (cost: number) => void) {
+  constructor(dispatch: (event: NodeEvent) => void, report: (cost: number) => void, handler?: RequestHandler) {
+    this.#handler = handler;
     this.#dispatch = dispatch;
     this.#report = report;
   }
@@ -32,6 +35,9 @@ export class EventQueue {
   }
 
   push(event: NodeEvent, cost: number): void {
+    // A loop that waits in a call must not hold the handler up. But no request overtakes its sender.
+    const isEarlier = ([it]: [NodeEvent, number]): boolean => "from" in it && it.from === (event as typeof it).from && !isUnreliable(it);
+    if (event.type === "request" && !(this.isLooping && this.#events.some(isEarlier)) && this.#serve(event, cost)) return;
     this.#events.push([event, cost]);
     if (isUnreliable(event)) {
       // It counts as read at once, so that the worker does not hold newer messages back.
@@ -75,13 +81,22 @@ export class EventQueue {
   }
 
   #take(): NodeEvent | undefined {
-    const [event, cost = 0] = this.#events.shift() ?? [];
+    let [event, cost = 0] = this.#events.shift() ?? [];
+    while (event && this.#serve(event, cost)) [event, cost = 0] = this.#events.shift() ?? [];
     if (!event) return undefined;
     if (isUnreliable(event)) this.#unreliableCost -= cost;
     else this.#markRead(cost);
     this.#hasEnded = event.type === "close";
     this.#dispatch(event);
     return event;
+  }
+
+  /** Returns whether the event was a request for the handler. */
+  #serve(event: NodeEvent, cost: number): boolean {
+    if (event.type !== "request" || !this.#handler) return false;
+    this.#markRead(cost);
+    void serve(event, this.#handler);
+    return true;
   }
 
   #markRead(cost: number): void {

@@ -36,7 +36,7 @@ export class Shell {
     const batch = this.#reports.sort((a, b) => Number(a.type === "ended") - Number(b.type === "ended"));
     if (batch.length === 0) return;
     this.#reports = [];
-    this.#host.post(batch, batch.flatMap((it) => (it.type === "events" ? transferOf(it.bytes) : [])));
+    this.#host.post(batch, batch.flatMap((it) => ("bytes" in it ? transferOf(it.bytes) : [])));
   }
 
   stop(): void {
@@ -104,6 +104,10 @@ export class Shell {
     if (outcome !== undefined) this.report({ type: "answer", id, outcome });
     else if (last?.type === "done") last.ids.push(id);
     else this.report({ type: "done", ids: [id] });
+  }
+
+  reply(id: number, bytes: Bytes): void {
+    this.report({ type: "reply", id, bytes: bytes.slice() });
   }
 
   emit(fields: string, bytes: Bytes, sizes: Uint32Array): void {

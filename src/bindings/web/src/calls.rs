@@ -3,7 +3,8 @@
 use std::{fmt::Display, time::Duration};
 
 use emnetchain::client::{
-    DeliveryError, LinkStats, MemberId, NodeSender, RoomError, SendError, browser::OverLimit,
+    DeliveryError, LinkStats, MemberId, NodeSender, RequestError, RequestId, RoomError, SendError,
+    browser::OverLimit,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -14,6 +15,8 @@ use serde_json::{Value, json};
 enum Call {
     Broadcast,
     SendTo(String),
+    Request { to: String, timeout_ms: u64 },
+    Respond { to: String, number: String, reason: Option<String> },
     Flush,
     FlushTo(String),
     Linked,
@@ -36,11 +39,19 @@ pub(crate) struct CallError {
     #[serde(skip_serializing_if = "Option::is_none")]
     messages: Option<u64>,
     is_expected: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    may_be_handled: Option<bool>,
 }
 
 impl CallError {
     fn new(code: &'static str, message: impl Display) -> Self {
-        Self { code, message: message.to_string(), messages: None, is_expected: false }
+        Self {
+            code,
+            message: message.to_string(),
+            messages: None,
+            is_expected: false,
+            may_be_handled: None,
+        }
     }
 
     pub(crate) fn aborted() -> Self {
@@ -52,6 +63,15 @@ impl From<SendError> for CallError {
     fn from(error: SendError) -> Self {
         let is_too_large = matches!(error, SendError::TooLarge { .. });
         Self::new(if is_too_large { "too_large" } else { "ended" }, error)
+    }
+}
+
+impl From<RequestError> for CallError {
+    fn from(error: RequestError) -> Self {
+        Self {
+            may_be_handled: Some(error.may_be_handled),
+            ..Self::new(error.kind.as_str(), &error)
+        }
     }
 }
 
@@ -95,17 +115,30 @@ fn link_entry((id, stats): (MemberId, LinkStats)) -> Value {
     }])
 }
 
+/// `reply` takes the answer to a request, which JSON could not hold.
 pub(crate) async fn perform(
     node: &NodeSender,
     call: &str,
     bytes: Vec<u8>,
     is_abortable: bool,
+    reply: impl FnOnce(&[u8]),
 ) -> Result<Value, CallError> {
     match serde_json::from_str(call).map_err(|error| CallError::new("invalid", error))? {
         Call::SendTo(to) if is_abortable => node.send_to(member(&to)?, bytes).await?,
         // A page need not await its sends, and relies on their order. So a message that cannot be
         // taken back is queued at once, and only its promise waits for the recipient.
         Call::SendTo(to) => node.send_to_in_order(member(&to)?, bytes).await?,
+        Call::Request { to, timeout_ms } => {
+            let timeout = Duration::from_millis(timeout_ms);
+            reply(&node.request_within(member(&to)?, bytes, timeout).await?);
+        }
+        Call::Respond { to, number, reason } => {
+            let id = RequestId { from: member(&to)?, number: number.parse().unwrap_or_default() };
+            match reason {
+                Some(reason) => node.reject(id, &reason).await?,
+                None => node.respond(id, bytes).await?,
+            }
+        }
         Call::Broadcast => node.broadcast(bytes).await?,
         Call::Flush => node.flush().await?,
         Call::FlushTo(to) => node.flush_to(member(&to)?).await?,

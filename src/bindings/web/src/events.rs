@@ -34,6 +34,8 @@ impl EventRun {
         let (shared, payload) =
             if let NodeEvent::Message { from, key, bytes, is_broadcast, is_reliable, .. } = event {
                 (Some((*from, *key, *is_broadcast, *is_reliable)), &bytes[..])
+            } else if let NodeEvent::Request { bytes, .. } = event {
+                (None, &bytes[..])
             } else if let NodeEvent::State(state) = event {
                 (None, &state.data[..])
             } else {
@@ -107,6 +109,10 @@ fn describe(event: &NodeEvent, node: &Node) -> Option<Value> {
                 "isBroadcast": is_broadcast,
                 "isReliable": is_reliable,
             })
+        }
+        NodeEvent::Request { id, from, key, .. } => {
+            let [from, key, number] = [from.to_string(), key.to_string(), id.number.to_string()];
+            json!({"type": "request", "from": from, "key": key, "number": number})
         }
         NodeEvent::State(state) => json!({"type": "state", "version": state.version}),
         NodeEvent::Gap { from, messages, .. } => {

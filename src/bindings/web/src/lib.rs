@@ -32,6 +32,7 @@ pub fn limits_as_json() -> String {
         "EVENT_BYTES": events::EVENT_BYTES,
         "GRACE_MAX_MS": limits::GRACE_MAX.as_secs() * 1000,
         "RELIABLE_BYTES_MAX": limits::RELIABLE_BYTES_MAX,
+        "REQUEST_TIMEOUT_MS": limits::REQUEST_TIMEOUT.as_secs() * 1000,
         "ROOM_STATE_BYTES_MAX": limits::ROOM_STATE_BYTES_MAX,
         "SEATS_MAX": limits::SEATS_MAX,
         "UNRELIABLE_BYTES_MAX": limits::UNRELIABLE_BYTES_MAX,
@@ -57,6 +58,7 @@ struct Options {
     watch_away: bool,
     seats: Option<u16>,
     quick_match: bool,
+    take_requests: bool,
 }
 
 /// One node. Its inputs and orders take effect in the next [`Self::turn`].
@@ -93,6 +95,7 @@ impl Engine {
             .receive(options.receive.unwrap_or(true))
             .grace(Duration::from_millis(options.grace_ms))
             .watch_away(options.watch_away)
+            .take_requests(options.take_requests)
             .watch_room(true)
             .watch_delivery(true)
             .join_from_page(
@@ -127,7 +130,7 @@ impl Engine {
             aborts.borrow_mut().insert(id, abort);
         }
         self.calls.add(async move {
-            let work = calls::perform(&sender, &call, bytes, has_signal);
+            let work = calls::perform(&sender, &call, bytes, has_signal, |it| shell.reply(id, it));
             let outcome = Abortable::new(work, registration).await;
             shell.settle(id, outcome.unwrap_or_else(|_| Err(CallError::aborted())));
             aborts.borrow_mut().remove(&id);

@@ -32,6 +32,8 @@ extern "C" {
     #[wasm_bindgen(method)]
     fn answer(this: &Shell, call: u32, outcome: Option<&str>);
     #[wasm_bindgen(method)]
+    pub(crate) fn reply(this: &Shell, call: u32, bytes: &[u8]);
+    #[wasm_bindgen(method)]
     pub(crate) fn emit(this: &Shell, fields: &str, bytes: &[u8], sizes: &[usize]);
     #[wasm_bindgen(method)]
     pub(crate) fn ended(this: &Shell);

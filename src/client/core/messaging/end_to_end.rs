@@ -24,7 +24,17 @@ impl Messaging {
             )
         {
             match arrival {
-                ReaderEvent::Message(ArrivedMessage { from, key, bytes, is_broadcast, part }) => {
+                ReaderEvent::Message(message) if message.is_call => {
+                    self.handle_call(message, links)
+                }
+                ReaderEvent::Message(ArrivedMessage {
+                    from,
+                    key,
+                    bytes,
+                    is_broadcast,
+                    part,
+                    ..
+                }) => {
                     self.reader.take(bytes.len());
                     self.deliver(NodeEvent::Message {
                         from: Some(from),

@@ -13,6 +13,7 @@
 //! | [`trust`] | certificates, signatures and encryption |
 //! | [`unreliable`] | messages that are neither acknowledged nor retransmitted |
 //! | [`end_to_end`] | connects the modules above to the application |
+//! | [`calls`] | requests and their answers, which are addressed messages |
 //! | [`neighbour`] | messages for whichever node is the neighbour on one side |
 //! | [`newcomers`] | makes a sender's messages wait until the application knows that member |
 //! | [`side`], [`reader`] | the state of each side, and of the application's event queue |
@@ -68,6 +69,7 @@
 //! - The *reader* is the application, as the consumer of the node's event queue.
 //! - A *turn* is one run of the node's core over a batch of inputs.
 
+mod calls;
 mod clock;
 mod end_to_end;
 mod logs;
@@ -92,6 +94,7 @@ use std::{
 
 pub(super) use self::step::StepInput;
 use self::{
+    calls::CallTable,
     clock::LocalTime,
     neighbour::NeighbourOutbox,
     newcomers::{NewcomerGate, sender_of},
@@ -150,6 +153,8 @@ pub(crate) struct DeliveryOptions {
     pub(crate) is_receiving: bool,
     /// Whether the application has opted in to [`NodeEvent::Unreached`].
     pub(crate) is_watching: bool,
+    /// Whether it has opted in to [`NodeEvent::Request`].
+    pub(crate) takes_requests: bool,
 }
 
 /// The state of all messages that pass through a node.
@@ -159,6 +164,7 @@ pub(super) struct Messaging {
     outboxes: Sides<NeighbourOutbox>,
     reliable: ReliableDelivery,
     unreliable: UnreliableState,
+    calls: CallTable,
     /// The room that is left in the application's event queue. It is set at the start of each turn,
     /// and reduced as messages are delivered.
     reader: ReaderSpace,
@@ -191,6 +197,7 @@ impl Messaging {
             outboxes: Sides::default(),
             reliable,
             unreliable: UnreliableState::default(),
+            calls: CallTable::default(),
             reader: ReaderSpace::UNLIMITED,
             newcomers: NewcomerGate::new(watches_members),
             alone_by: None,
@@ -213,7 +220,8 @@ impl Messaging {
     pub(super) fn deadlines(&self) -> impl Iterator<Item = Option<Instant>> {
         let sides = self.sides.iter().flat_map(NodeSide::deadlines);
         let sides = sides.chain(self.outboxes.iter().flat_map(NeighbourOutbox::deadlines));
-        sides.chain(self.reliable.deadlines()).chain([self.alone_by, self.newcomers.deadline()])
+        let times = [self.alone_by, self.newcomers.deadline(), self.calls.deadline(self.now)];
+        sides.chain(self.reliable.deadlines()).chain(times)
     }
 
     /// Returns the members whose certificates should now be requested from the service.
@@ -434,6 +442,7 @@ impl Messaging {
     #[cfg(test)]
     pub(super) fn check_invariants(&self) {
         self.reliable.check_invariants();
+        self.calls.check_invariants();
     }
 
     #[cfg(test)]

@@ -99,6 +99,11 @@ impl NewcomerGate {
         self.find(sender).is_ok_and(|at| date < self.admitted[at].2)
     }
 
+    /// Returns whether the application has a member's `Left`, and no later `Joined`.
+    pub(super) fn is_absent(&self, member: MemberId) -> bool {
+        self.find(member).is_ok_and(|at| self.admitted[at].1 == SenderStanding::Left)
+    }
+
     /// Keeps an unreliable message or a gap of a sender that was not admitted.
     pub(super) fn hold(&mut self, event: NodeEvent) {
         if self.held.len() >= HELD_MAX {

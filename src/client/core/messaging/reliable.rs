@@ -155,6 +155,10 @@ impl ReliableDelivery {
                         let Some(peer) = self.transport.peers.get_mut(id) else { continue };
                         LinkClock::read(&mut peer.clock, uptime, self.transport.logs.now());
                     }
+                    (ControlStreamFrame::Calls, _) => {
+                        let Some(peer) = self.transport.peers.get_mut(id) else { continue };
+                        peer.takes_calls = true;
+                    }
                     (ControlStreamFrame::Neighbours(report), _) => {
                         self.transport.handle_report(id, report);
                     }
@@ -204,9 +208,9 @@ impl ReliableDelivery {
             else {
                 continue;
             };
-            peer.send_own_frames(channel, self.transport.keyring.own(), self.transport.logs.now());
+            let (now, is_receiving) = (self.transport.logs.now(), self.transport.logs.is_receiving);
+            peer.send_own_frames(channel, self.transport.keyring.own(), is_receiving, now);
             peer.send_report(channel, report);
-            let now = self.transport.logs.now();
             let LinkId::Neighbour(part) = id else {
                 peer.send_entries(channel, now, &mut || None);
                 continue;

@@ -74,7 +74,7 @@ impl Messaging {
         }
         let reliable = &mut self.reliable;
         match input {
-            StepInput::Reliable(message) => reliable.accept(message, links),
+            StepInput::Reliable(message) => self.accept(message, links),
             StepInput::Unreliable { to, bytes } => {
                 self.unreliably(links, |turn| turn.send(to, bytes));
             }
@@ -124,6 +124,7 @@ impl Messaging {
     fn settle(&mut self, links: &mut impl LinkChannels) {
         self.reliable.settle(links);
         self.expire_outboxes();
+        self.review_calls(links);
         while let Some(event) = self.reliable.transport.logs.poll_unreached() {
             log::debug!(?event, "messages have not met their addressee");
             if self.options.is_watching {

@@ -60,7 +60,10 @@ impl DownloadRoom {
             let claim = BudgetClaim::new(BudgetLane::Send(to), length);
             let Ok(permit) = it.budget.try_acquire(claim).map(Box::new) else { return false };
             let bytes = vec![piece; length];
-            it.area.give(0, Input::Reliable(SubmittedMessage { to, bytes, called_at, permit }));
+            it.area.give(
+                0,
+                Input::Reliable(SubmittedMessage { to, bytes, call: None, called_at, permit }),
+            );
             true
         })
     }

@@ -82,6 +82,7 @@ fn settings(url: &str, ports: [u16; 2], secret: &str) -> NodeSettings {
         message_bytes_max: RELIABLE_BYTES_MAX,
         is_receiving: true,
         is_watching: false,
+        takes_requests: true,
     };
     NodeSettings { join, transport, excluded: Arc::default(), delivery }
 }

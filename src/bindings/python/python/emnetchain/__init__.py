@@ -20,7 +20,7 @@ with `send_to`.
 """
 
 from . import _gate  # noqa: F401 (it must be the first to import the native module)
-from ._errors import Crashed, DeliveryError, MembersError, RoomError
+from ._errors import Crashed, DeliveryError, MembersError, RequestError, RoomError
 from ._events import (
     Away,
     Back,
@@ -37,6 +37,7 @@ from ._events import (
     Peer,
     Received,
     Refused,
+    Request,
     State,
     Status,
     Unreached,
@@ -55,6 +56,6 @@ __all__ = [
     "HEAD", "RELIABLE_BYTES_MAX", "TAIL", "UNRELIABLE_BYTES_MAX",
     "Away", "Back", "BlockingNode", "Crashed", "DeliveryError", "Down", "Gap", "Grants", "Host",
     "Joined", "Left", "Link", "LinkStats", "Member", "MembersError", "Node", "NodeEvent", "Peer",
-    "Received", "Refused", "RoomError", "State", "Status", "Unreached", "Up", "Updated",
-    "WatchFailed", "plain",
+    "Received", "Refused", "Request", "RequestError", "RoomError", "State", "Status", "Unreached",
+    "Up", "Updated", "WatchFailed", "plain",
 ]  # fmt: skip

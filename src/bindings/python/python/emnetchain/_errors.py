@@ -45,6 +45,19 @@ class MembersError(ConnectionError):
         self.reason = reason
 
 
+class RequestError(Exception):
+    """A `request` has no answer. A handler raises `RequestError(text)` to reject its request.
+
+    `reason` is "rejected", "timeout", "gone" (the recipient has left or restarted), "no_handler",
+    "busy", "too_large", "not_receiving" or "ended". If `may_be_handled` is false, the recipient's
+    program has not got the request and never will, so a retry cannot repeat its effect.
+    """
+
+    def __init__(self, text: str, reason: str = "rejected", may_be_handled: bool = True) -> None:
+        super().__init__(text)
+        self.reason, self.may_be_handled = reason, may_be_handled
+
+
 class RoomError(Exception):
     """A call about the room has failed. `reason` is one of:
 

@@ -90,6 +90,18 @@ class Received:
 
 
 @dataclass(frozen=True)
+class Request:
+    """With `take_requests`: a member waits for this node's `respond` or `reject`."""
+
+    sender: str
+    data: bytes
+    #: The sender's key. The request is verified as a message is.
+    key: str = field(repr=False)
+    #: The sender's number for the call.
+    number: int = field(repr=False)
+
+
+@dataclass(frozen=True)
 class Gap:
     """This `Node` has missed reliable messages, because it was cut off or did not read."""
 
@@ -259,5 +271,5 @@ class WatchFailed:
 #: What a `Node` or a `BlockingNode` yields. Later releases may add to it.
 NodeEvent = Union[
     Received, Gap, Unreached, Joined, Left, Host, WatchFailed, Up, Down, Link, Status, Refused,
-    Updated, State, Away, Back,
+    Updated, State, Away, Back, Request,
 ]  # fmt: skip

@@ -8,15 +8,16 @@ import os
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from time import monotonic
-from typing import Union
 
 from ._errors import Crashed, DeliveryError
-from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, State, Status
+from ._events import Host, Link, LinkStats, Member, NodeEvent, Peer, Request, State, Status
 from ._exit import note_closed, note_opened, release
+from ._handler import Data, Handler, RequestServer
 from ._monitor import LOG
 from ._native import (
     ARGUMENT_BYTES_MAX,
     GRACE_MAX,
+    REQUEST_TIMEOUT,
     SEATS_MAX,
     URLS_MAX,
     NodeHandle,
@@ -24,8 +25,6 @@ from ._native import (
     Options,
 )
 from ._waiting import TimeSlice, block_on, complete
-
-Data = Union[bytes, bytearray, memoryview]
 
 
 def _is_cancelled_by_exit(error: BaseException | None) -> bool:
@@ -63,6 +62,8 @@ class _NodeBase:
         watch_away: bool = False,
         seats: int | None = None,
         quick_match: bool = False,
+        take_requests: bool = False,
+        on_request: Handler | None = None,
     ) -> None:
         """Set the node's options. It joins when its `with` block is entered, or on `start`.
 
@@ -100,8 +101,13 @@ class _NodeBase:
         - `watch_room` implies `watch_members`, and adds the events `State` and `Updated`.
         - `watch_away` implies `watch_members`, and adds the events `Away` and `Back`.
         - `watch_delivery` adds the event `Unreached`.
+        - `take_requests` adds the event `Request`.
+        - `on_request`, for a `Node`, gets each `Request` instead, in a task of its own. It may be
+          async, and returns the answer or raises `RequestError`.
         - `strict` and `require_encryption` have no effect: every node works that way.
         """
+        if on_request is not None and not (callable(on_request) and isinstance(self, Node)):
+            raise TypeError("on_request is a function, for a Node; a BlockingNode has take_requests")
         if not isinstance(grace, (int, float)):
             raise TypeError(f"grace is a number of seconds, not {grace!r}")
         if not 0 <= grace <= GRACE_MAX:
@@ -136,7 +142,10 @@ class _NodeBase:
             bool(watch_room),
             float(grace),
             bool(watch_away),
+            bool(take_requests) or on_request is not None,
         )
+        self._on_request = on_request
+        self._server: RequestServer | None = None
         self._handle: NodeHandle | None = None
         self._slice = TimeSlice()
 
@@ -186,7 +195,10 @@ class _NodeBase:
 
         Raise `ConnectionError` once the node has ended and all its events have been read.
         """
-        return self._joined().try_next()
+        event = self._joined().try_next()
+        while self._server and self._server.takes(event):
+            event = self._joined().try_next()
+        return event
 
     def _join(self) -> Operation[NodeHandle]:
         if self._handle is not None:
@@ -264,6 +276,8 @@ class Node(_NodeBase):
         exits with code 1. A start that is cancelled has not joined, and takes no seat.
         """
         self._handle = await complete(self._join())
+        if self._on_request is not None:
+            self._server = RequestServer(self._handle, self._on_request)
         note_opened(self, self._handle)
         return self
 
@@ -286,6 +300,8 @@ class Node(_NodeBase):
             await self._slice.renew()
         handle = self._handle or self._joined()
         try:
+            if self._server:
+                return await self.recv()
             return handle.try_next() or await complete(handle.next())
         except Crashed:
             raise
@@ -299,9 +315,13 @@ class Node(_NodeBase):
 
         Raise `ConnectionError` once the node has ended and all its events have been read.
         """
-        if monotonic() > self._slice.ends_at:
-            await self._slice.renew()
-        return self.poll() or await complete(self._joined().next())
+        handle, server = self._joined(), self._server
+        while True:
+            if monotonic() > self._slice.ends_at or (server and server.unstarted):
+                await self._slice.renew()
+            event = handle.try_next() or await complete(handle.next())
+            if not (server and server.takes(event)):
+                return event
 
     async def joined(self) -> str:
         """Wait until the service has accepted this node, and return its id."""
@@ -331,6 +351,24 @@ class Node(_NodeBase):
             await self._slice.renew()
         # Convert to `str`, because the native call treats None as a broadcast.
         if waiting := (self._handle or self._joined()).send(str(id), data, reliable):
+            await complete(waiting)
+
+    async def request(self, id: str, data: Data, *, timeout: float = REQUEST_TIMEOUT) -> bytes:
+        """Send up to 16 MiB to a member, and return its answer or raise `RequestError`.
+
+        The request keeps its order among this node's messages, and is handled at most once.
+        `timeout` is up to 3,600 seconds. A call that you cancel may still be handled.
+        """
+        return await complete(self._joined().call(str(id), data, timeout))
+
+    async def respond(self, request: Request, data: Data = b"") -> None:
+        """Answer a `Request`. A second answer is dropped, and so is one after the timeout."""
+        if waiting := self._joined().respond((request.sender, request.number), data, None):
+            await complete(waiting)
+
+    async def reject(self, request: Request, reason: str) -> None:
+        """Like `respond`, but the call fails with the first 256 bytes of `reason`."""
+        if waiting := self._joined().respond((request.sender, request.number), b"", str(reason)):
             await complete(waiting)
 
     async def send_to_neighbour(self, part: str, data: Data) -> None:
@@ -489,6 +527,20 @@ class BlockingNode(_NodeBase):
     ) -> None:
         """See `Node.send_to`."""
         if waiting := self._joined().send(str(id), data, reliable):
+            block_on(waiting, timeout)
+
+    def request(self, id: str, data: Data, *, timeout: float = REQUEST_TIMEOUT) -> bytes:
+        """See `Node.request`. Its timeout raises `RequestError`."""
+        return block_on(self._joined().call(str(id), data, timeout))
+
+    def respond(self, request: Request, data: Data = b"", *, timeout: float | None = None) -> None:
+        """See `Node.respond`."""
+        if waiting := self._joined().respond((request.sender, request.number), data, None):
+            block_on(waiting, timeout)
+
+    def reject(self, request: Request, reason: str, *, timeout: float | None = None) -> None:
+        """See `Node.reject`."""
+        if waiting := self._joined().respond((request.sender, request.number), b"", str(reason)):
             block_on(waiting, timeout)
 
     def send_to_neighbour(self, part: str, data: Data, *, timeout: float | None = None) -> None:

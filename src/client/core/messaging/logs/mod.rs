@@ -345,13 +345,14 @@ impl ChainLogs {
             is_for_newcomer: !self.view().has_neighbour(),
             copied_with: None,
             is_auxiliary: false,
+            is_call: false,
         }
     }
 
     /// Queues a message for this node's log. A message to the node itself goes to the receiver.
     pub(crate) fn send(&mut self, message: WaitingMessage) {
         if message.to.is_some() && message.to == self.id {
-            return self.receiver.push_loopback(message.bytes);
+            return self.receiver.push_loopback(message.bytes, message.is_call);
         }
         self.sender.enqueue(message, &self.store);
         self.admit();

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     base::limits::RELIABLE_BYTES_MAX,
     client::core::channel::{FrameChannel, LinkId},
-    wire::direct::DirectFrame,
+    wire::{call::tag_bytes, direct::DirectFrame},
 };
 
 /// A message of more bytes than this is read only once buffer space is reserved for all of it.
@@ -66,7 +66,8 @@ impl IncomingMessages {
         }
         let part = Some(transport.logs.side_of_link(id, sender.member));
         let bytes = message.bytes.take().filter(|_| reader == ReaderState::Ready);
-        let arrived = bytes.map(|bytes| ArrivedMessage::addressed(&sender, bytes, part));
+        let arrived =
+            bytes.map(|bytes| ArrivedMessage::addressed(&sender, bytes, message.is_call, part));
         let settlement = self.settle_addressed(transport, &sender, message.order, arrived);
         let peer = transport.peers.get_mut(id)?;
         peer.inbound.next = message.order.number.next();
@@ -98,9 +99,14 @@ impl IncomingMessages {
                 return slot.as_ref().map(|_| false);
             };
             match (start, slot.as_mut()) {
-                (Some((order, length)), _) => {
-                    let message =
-                        slot.insert(InboundMessage { order, length, ..Default::default() });
+                (Some((order, length, is_call)), _) => {
+                    let limit = limit + tag_bytes(is_call);
+                    let message = slot.insert(InboundMessage {
+                        order,
+                        length,
+                        is_call,
+                        ..Default::default()
+                    });
                     message.received = bytes.len();
                     message.begun_at = now;
                     message.active_at = now;

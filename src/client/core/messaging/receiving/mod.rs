@@ -27,11 +27,12 @@ use crate::{
     base::{limits::LINK_DELIVERY_TIMEOUT, log},
     client::core::channel::FrameLinks,
     wire::{
+        call::tag_bytes,
         certificate::MemberCertificate,
         delivery::{MessageKind, MessageLogId},
         direct::{
-            LogLength, MessageNumber, MessageOrder, is_envelope_start, is_withdrawal,
-            number_in_barrier,
+            LogLength, MessageNumber, MessageOrder, is_call_envelope, is_envelope_start,
+            is_withdrawal, number_in_barrier,
         },
     },
 };
@@ -144,7 +145,7 @@ impl IncomingMessages {
             return transport.logs.refuse(log, count);
         }
         let proof = proof.filter(|proof| self.is_fresh(transport, log, proof));
-        let LogMessage { kind, bytes, is_broadcast, part, may_be_older, .. } = it;
+        let LogMessage { kind, bytes, is_broadcast, is_call, part, may_be_older, .. } = it;
         let is_own = log == transport.logs.own_log();
         let signer = match proof {
             _ if is_own => transport.keyring.own().cloned(),
@@ -166,7 +167,7 @@ impl IncomingMessages {
             }
         } else if count > sender.overtaken || is_own {
             let (from, key) = (signer.member, signer.keys.signing);
-            let message = ArrivedMessage { from, key, bytes, is_broadcast, part };
+            let message = ArrivedMessage { from, key, bytes, is_broadcast, is_call, part };
             self.pass(log, count, Parked::Event(ReaderEvent::Message(message)));
         } else {
             // A later message from a link has been delivered, with a gap in place of this message.
@@ -219,9 +220,11 @@ impl IncomingMessages {
             self.withdraw(log, number);
             return transport.logs.report_lost(log, count);
         }
-        let opened =
-            transport.keyring.open(SealPurpose::Reliable, bytes).filter(|it| it.sender.log == log);
-        let Some(OpenedEnvelope { sender, header, bytes }) = opened else {
+        let is_call = is_call_envelope(&bytes);
+        let opened = transport.keyring.open(SealPurpose::of_reliable(is_call), bytes);
+        let Some(OpenedEnvelope { sender, header, bytes }) =
+            opened.filter(|it| it.sender.log == log)
+        else {
             if is_owed {
                 self.release(log, count);
                 transport.logs.refuse(log, count);
@@ -240,8 +243,8 @@ impl IncomingMessages {
         order.signed_at = order.signed_at.max(Some(header.time));
         let is_taken = (is_fresh || is_recent)
             && reader == ReaderState::Ready
-            && bytes.len() <= transport.logs.limits.message;
-        let message = ArrivedMessage::addressed(&sender, bytes, part);
+            && bytes.len() <= transport.logs.limits.message + tag_bytes(is_call);
+        let message = ArrivedMessage::addressed(&sender, bytes, is_call, part);
         match self.settle_addressed(transport, &sender, header.order, is_taken.then_some(message)) {
             Settlement::Delivered => {}
             Settlement::Lost => transport.logs.report_lost(log, count),

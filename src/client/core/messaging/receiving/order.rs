@@ -36,6 +36,7 @@ pub(crate) struct ArrivedMessage {
     pub(crate) key: MemberKey,
     pub(crate) bytes: Vec<u8>,
     pub(crate) is_broadcast: bool,
+    pub(crate) is_call: bool,
     pub(crate) part: Option<Part>,
 }
 
@@ -43,9 +44,11 @@ impl ArrivedMessage {
     pub(super) fn addressed(
         sender: &MemberCertificate,
         bytes: Vec<u8>,
+        is_call: bool,
         part: Option<Part>,
     ) -> Self {
-        Self { from: sender.member, key: sender.keys.signing, bytes, is_broadcast: false, part }
+        let (from, key) = (sender.member, sender.keys.signing);
+        Self { from, key, bytes, is_broadcast: false, is_call, part }
     }
 }
 

@@ -141,7 +141,7 @@ impl OutgoingMessages {
         for (message, _) in std::mem::take(&mut self.waiting) {
             match message.to {
                 None => transport.logs.send(message),
-                Some(to) => transport.logs.outcomes().count_lost(to, 1),
+                Some(to) => transport.logs.outcomes().count_lost(to, (!message.is_call).into()),
             }
         }
         transport.logs.abandon();

@@ -35,6 +35,7 @@ use crate::{
     base::{clock::Instant, ids::MemberId},
     client::core::{bound::TableBound, channel::FrameLinks},
     wire::{
+        call::CallTag,
         delivery::{ADDRESSEE_MAX, MessageKind},
         direct::{BARRIER_ADDRESSEES_MAX, LogLength, MessageNumber, encode_barrier},
     },
@@ -73,6 +74,8 @@ pub(crate) struct SubmittedMessage {
     /// The recipient, or `None` for a broadcast.
     pub(crate) to: Option<MemberId>,
     pub(crate) bytes: Vec<u8>,
+    /// Set for a request or an answer.
+    pub(crate) call: Option<CallTag>,
     /// When the call began, which is long ago if it had to wait for room.
     pub(crate) called_at: Instant,
     pub(crate) permit: QueuePermit,
@@ -81,7 +84,7 @@ pub(crate) struct SubmittedMessage {
 #[cfg(test)]
 impl SubmittedMessage {
     pub(crate) fn unbudgeted(to: Option<MemberId>, bytes: Vec<u8>, called_at: Instant) -> Self {
-        Self { to, bytes, called_at, permit: Box::new(()) }
+        Self { to, bytes, call: None, called_at, permit: Box::new(()) }
     }
 }
 
@@ -184,11 +187,13 @@ impl OutgoingMessages {
     pub(super) fn accept(
         &mut self,
         transport: &mut MessageTransport,
-        SubmittedMessage { to, bytes, permit, .. }: SubmittedMessage,
+        SubmittedMessage { to, mut bytes, call, permit, .. }: SubmittedMessage,
         date: LocalTime,
         links: &mut impl FrameLinks,
     ) {
-        let message = transport.logs.accept(to.map(|to| to.min(ADDRESSEE_MAX)), bytes);
+        call.inspect(|tag| tag.append(&mut bytes));
+        let mut message = transport.logs.accept(to.map(|to| to.min(ADDRESSEE_MAX)), bytes);
+        (message.is_call, message.is_auxiliary) = (call.is_some(), call.is_some());
         // The call may have waited for room since before the last neighbour was lost.
         let is_for_newcomer =
             message.is_for_newcomer && self.accompanied_at.is_none_or(|at| at <= date);

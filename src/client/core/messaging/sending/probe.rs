@@ -167,5 +167,6 @@ pub(super) fn auxiliary(to: Option<MemberId>, bytes: Vec<u8>, since: LocalTime) 
         is_for_newcomer: false,
         copied_with: None,
         is_auxiliary: true,
+        is_call: false,
     }
 }

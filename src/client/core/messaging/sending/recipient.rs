@@ -118,7 +118,8 @@ impl RecipientQueue {
         let queued = &self.messages[self.sent];
         let bytes = &queued.message.bytes;
         let end = bytes.len().min(self.offset + CHUNK_BYTES);
-        let start = (self.offset == 0).then(|| (self.order_of(queued, logs), bytes.len()));
+        let start = (self.offset == 0)
+            .then(|| (self.order_of(queued, logs), bytes.len(), queued.message.is_call));
         DirectFrame { start, bytes: &bytes[self.offset..end] }.encode(out);
         if end == bytes.len() {
             self.written_until = self.written_until.max(queued.number.next());
@@ -226,8 +227,12 @@ impl OutgoingMessages {
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
         queue.interruptions += u8::from(current.is_some() && kept.is_none());
         let may_restart = queue.interruptions < INTERRUPTIONS_MAX;
-        queue.link =
-            kept.or_else(|| usable().find(|link| may_restart && started_by(link) <= oldest));
+        // A peer that reads no calls would skip the frames in silence. From the log it reports a loss.
+        let is_call = queue.messages.front().is_some_and(|it| it.message.is_call);
+        let fits = |link: &OpenLink| !is_call || transport.peers.takes_calls(link);
+        queue.link = kept.or_else(|| {
+            usable().find(|link| may_restart && started_by(link) <= oldest && fits(link))
+        });
         if kept.is_none() {
             queue.sent = 0;
             queue.offset = 0;
@@ -264,7 +269,7 @@ impl OutgoingMessages {
         let is_withdrawn = match keying {
             Keying::Keyless => {
                 log::warn!(%member, "dropped a message, because its addressee has no key");
-                transport.logs.outcomes().count_lost(member, 1);
+                transport.logs.outcomes().count_lost(member, (!message.is_call).into());
                 // Unlike a broadcast, an addressed withdrawal keeps its date. So it is no gap for
                 // a process that has started since.
                 let withdrawal = encode_withdrawal(member, order.number);
@@ -274,7 +279,7 @@ impl OutgoingMessages {
             Keying::Sealed | Keying::Gone | Keying::Unknown(_) => {
                 let sealed = transport.keyring.seal(
                     member,
-                    SealPurpose::Reliable,
+                    SealPurpose::of_reliable(message.is_call),
                     order,
                     &message.bytes,
                     now,
@@ -333,8 +338,13 @@ impl OutgoingMessages {
                 && let Some(channel) = queue.link.and_then(|link| links.frames(link.id))
             {
                 let round_trip = channel.round_trip();
+                let takes_calls = queue.link.is_some_and(|link| transport.peers.takes_calls(&link));
                 channel.send(OutStream::Direct, &mut |out| {
-                    queue.write_next(&transport.logs, round_trip, out)
+                    queue
+                        .messages
+                        .get(queue.sent)
+                        .is_some_and(|it| takes_calls || !it.message.is_call)
+                        && queue.write_next(&transport.logs, round_trip, out)
                 });
             }
         }
@@ -370,9 +380,8 @@ impl OutgoingMessages {
             queue.number_logged = transport.logs.accepted();
             self.note_logged(transport, order.number);
         }
-        for _ in 0..settled {
-            self.take_oldest(member);
-        }
-        transport.logs.outcomes().count_lost(member, ack.lost.min(settled as u64));
+        let taken = (0..settled).filter_map(|_| self.take_oldest(member));
+        let counted = taken.filter(|it| !it.message.is_call).count();
+        transport.logs.outcomes().count_lost(member, ack.lost.min(counted as u64));
     }
 }

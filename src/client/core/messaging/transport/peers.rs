@@ -88,6 +88,7 @@ pub(crate) struct BroadcastCopy {
 pub(crate) struct InboundMessage {
     pub(crate) order: MessageOrder,
     pub(crate) length: usize,
+    pub(crate) is_call: bool,
     pub(crate) received: usize,
     /// The payload so far. `None` if the message is being discarded, because it is too long for the
     /// application or its sender has stalled.
@@ -119,6 +120,8 @@ pub(crate) struct PeerState {
     has_begun: bool,
     /// The peer's certificate, once it has been verified.
     pub(crate) certificate: Option<Arc<MemberCertificate>>,
+    /// Whether the peer reads the messages of calls. It says so before its certificate.
+    pub(crate) takes_calls: bool,
     /// The certificate that this node has last sent to the peer.
     own: Option<Arc<MemberCertificate>>,
     /// The peer's neighbours, while it takes part in the mesh.
@@ -167,6 +170,7 @@ impl PeerState {
             presented: None,
             has_begun: false,
             certificate: None,
+            takes_calls: false,
             own: None,
             report: None,
             sent_report: None,
@@ -281,6 +285,7 @@ impl PeerState {
         &mut self,
         channel: &mut dyn FrameChannel,
         own: Option<&Arc<MemberCertificate>>,
+        takes_calls: bool,
         now: LocalTime,
     ) {
         let is_presented = self.own.as_ref() == own || own.is_none();
@@ -288,6 +293,9 @@ impl PeerState {
             channel.send(OutStream::Control, &mut |out| {
                 if let Some(own) = own.filter(|own| self.own.as_ref() != Some(own)) {
                     ControlStreamFrame::Clock(now.millis_since(LocalTime::START)).encode(out);
+                    if takes_calls {
+                        ControlStreamFrame::Calls.encode(out);
+                    }
                     ControlStreamFrame::Hello((**own).clone()).encode(out);
                     self.own = Some(Arc::clone(own));
                 }
@@ -492,6 +500,10 @@ impl PeerStates {
         });
         links.sort_by_key(|link| link.is_none_or(|link| link.path != LinkPath::Direct));
         links.into_iter().flatten()
+    }
+
+    pub(crate) fn takes_calls(&self, link: &OpenLink) -> bool {
+        self.get(link.id).is_some_and(|peer| peer.takes_calls)
     }
 
     pub(crate) fn has_shortcuts(&self) -> bool {

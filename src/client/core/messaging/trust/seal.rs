@@ -23,8 +23,8 @@ use crate::{
         certificate::{MemberCertificate, signing_context},
         delivery::MessageLogId,
         direct::{
-            ENVELOPE_BYTES, ENVELOPE_HEAD_BYTES, EnvelopeHead, MessageOrder, SEALED_HEADER_BYTES,
-            SealedHeader,
+            CALL_ENVELOPE, ENVELOPE_BYTES, ENVELOPE_HEAD_BYTES, EnvelopeHead, MessageOrder,
+            SEALED_HEADER_BYTES, SealedHeader,
         },
     },
 };
@@ -42,6 +42,13 @@ pub(crate) enum SealPurpose {
     Reliable = 1,
     Unreliable = 2,
     Parcel = 3,
+    Call = 4,
+}
+
+impl SealPurpose {
+    pub(crate) fn of_reliable(is_call: bool) -> Self {
+        if is_call { Self::Call } else { Self::Reliable }
+    }
 }
 
 #[derive(Debug)]
@@ -110,6 +117,9 @@ impl Keyring {
         *counter += 1;
         let mut out = Vec::with_capacity(ENVELOPE_BYTES + message.len());
         EnvelopeHead { sender, encapsulated: *encapsulated, counter: *counter }.encode(&mut out);
+        if matches!(purpose, SealPurpose::Call) {
+            out[0] = CALL_ENVELOPE;
+        }
         SealedHeader { order, time }.encode(&mut out);
         out.extend_from_slice(message);
         let aad = Aad::from([purpose as u8]);

@@ -368,7 +368,8 @@ fn fuzz_datagrams() {
 #[test]
 fn fuzz_direct_stream() {
     let (mut direct, mut control) = (Vec::new(), Vec::new());
-    DirectFrame { start: Some((MessageOrder::default(), 40)), bytes: TEXT }.encode(&mut direct);
+    DirectFrame { start: Some((MessageOrder::default(), 40, false)), bytes: TEXT }
+        .encode(&mut direct);
     DirectFrame { start: None, bytes: TEXT }.encode(&mut direct);
     ControlStreamFrame::Hello((**process("a", 1, 0).own().unwrap()).clone()).encode(&mut control);
     ControlStreamFrame::Ack(DirectAck { next: MessageNumber(3), lost: 1 }).encode(&mut control);

@@ -196,7 +196,10 @@ impl Program {
         let claim = BudgetClaim::new(BudgetLane::Send(send.to), send.bytes.len());
         let Ok(permit) = self.budget.try_acquire(claim).map(Box::new) else { return false };
         let PendingSend { to, bytes, called_at } = self.send.take().unwrap();
-        self.handle(Input::Reliable(SubmittedMessage { to, bytes, called_at, permit }), now);
+        self.handle(
+            Input::Reliable(SubmittedMessage { to, bytes, call: None, called_at, permit }),
+            now,
+        );
         true
     }
 

@@ -79,6 +79,8 @@ pub(crate) struct LogMessage {
     pub(crate) is_owed: bool,
     /// Whether the date is so close to this process's start that wrong clocks may have moved it.
     pub(crate) may_be_older: bool,
+    /// Whether it belongs to a call of this node to itself. An envelope says that itself.
+    pub(crate) is_call: bool,
 }
 
 /// Identifies a message by its log, and by the length of the log up to and including the message.
@@ -141,7 +143,7 @@ pub(super) struct LogReceiver {
     /// How many logs this node has missed from their start, since its neighbours last changed.
     missed_logs: usize,
     /// The messages that this node has addressed to itself. They bypass the log.
-    loopback: VecDeque<Vec<u8>>,
+    loopback: VecDeque<(Vec<u8>, bool)>,
     loopback_bytes: usize,
     /// How many messages from this node to itself were dropped, and are not yet counted as lost.
     lost_loopback: u64,
@@ -206,9 +208,9 @@ impl LogReceiver {
         self.loopback_bytes
     }
 
-    pub(super) fn push_loopback(&mut self, bytes: Vec<u8>) {
+    pub(super) fn push_loopback(&mut self, bytes: Vec<u8>, is_call: bool) {
         self.loopback_bytes += bytes.len() + ENTRY_OVERHEAD_BYTES;
-        self.loopback.push_back(bytes);
+        self.loopback.push_back((bytes, is_call));
     }
 
     /// Records that a message from this node to itself was missed, both as a gap and as a loss.
@@ -219,8 +221,8 @@ impl LogReceiver {
 
     /// Drops the unread messages from this node to itself as lost, because the node has ended.
     pub(super) fn abandon_loopback(&mut self) {
-        self.lost_loopback += self.loopback.len() as u64;
-        self.loopback.clear();
+        self.lost_loopback +=
+            self.loopback.drain(..).filter(|(_, is_call)| !is_call).count() as u64;
         self.loopback_bytes = 0;
     }
 
@@ -345,11 +347,12 @@ impl LogReceiver {
                 return Some(((id, LogLength(missed_until)), gap));
             }
             if reader != ReaderState::Full
-                && let Some(bytes) = self.loopback.pop_front()
+                && let Some((bytes, is_call)) = self.loopback.pop_front()
             {
                 self.loopback_bytes -= bytes.len() + ENTRY_OVERHEAD_BYTES;
                 if reader == ReaderState::Ready {
-                    let message = LogMessage { from: view.id, bytes, ..LogMessage::default() };
+                    let message =
+                        LogMessage { from: view.id, bytes, is_call, ..LogMessage::default() };
                     return Some(((view.own_log, LogLength::ZERO), Delivery::Message(message)));
                 }
                 self.miss_loopback(view);
@@ -498,6 +501,7 @@ impl LogReceiver {
             proof: partial.proof,
             is_owed: entry.is_owed,
             may_be_older: entry.date.minus_drift(view.now) < LocalTime::START,
+            is_call: false,
         })
     }
 

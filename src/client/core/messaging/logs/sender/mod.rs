@@ -59,6 +59,8 @@ pub(crate) struct WaitingMessage {
     /// Whether the message is left out of the counts of failures, because the protocol made it, as
     /// it does a barrier, or because a flush has reported it already.
     pub(crate) is_auxiliary: bool,
+    /// Whether it is a request or an answer. Those are auxiliary: their call reports any failure.
+    pub(crate) is_call: bool,
 }
 
 impl WaitingMessage {
