@@ -29,6 +29,8 @@ embed("dist/embedded-worker.js", "source", readFileSync("dist/worker.js", "utf8"
 const { outputFiles } = bundle("nodejs/worker.ts", undefined, { minify: true, format: "cjs", platform: "node", write: false });
 embed("dist/embedded-nodejs-worker.js", "source", outputFiles[0].text);
 
+bundle("yjs/index.ts", "dist/yjs.js", { format: "esm", packages: "external" });
+
 // `build` takes index.js as the sign of a whole package, so it comes last.
 for (const [platform, outfile] of [["nodejs", "dist/nodejs.js"], ["browser", "dist/index.js"]]) {
   const alias = { "#platform": `${source}/${platform}/platform.ts` };

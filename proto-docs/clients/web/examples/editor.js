@@ -1,12 +1,9 @@
-// A text that all members edit at once. `?url=` chooses the room, and `?name=` the name.
-// The text lasts as long as any member has it open.
+// A text that all members edit at once. `?url=` chooses the service, `?room=` the room, and `?name=` the name.
+// The text lasts as long as any member has it open. keeper.js is a member that keeps it on disk.
 
+import { EMNetChainProvider } from "emnetchain/yjs";
 import { simpleDiffStringWithCursor } from "lib0/diff";
-import { Awareness } from "y-protocols/awareness";
 import * as Y from "yjs";
-
-import { join } from "../dist/index.js";
-import { synchronise } from "./yjs-provider.js";
 
 const area = /** @type {HTMLTextAreaElement} */ (document.querySelector("textarea"));
 const output = /** @type {HTMLOutputElement} */ (document.querySelector("output"));
@@ -16,7 +13,8 @@ const query = new URLSearchParams(location.search);
 const name = query.get("name") ?? "guest";
 const doc = new Y.Doc();
 const text = doc.getText();
-const awareness = new Awareness(doc);
+const provider = new EMNetChainProvider(query.get("url") ?? `ws://${location.hostname}:8081`, query.get("room") ?? "editor", doc, { name });
+const { awareness } = provider;
 
 // A relative position stays with its character while other members edit the text before it.
 const relative = (/** @type {number} */ index) => Y.createRelativePositionFromTypeIndex(text, index, -1);
@@ -50,10 +48,5 @@ document.addEventListener("selectionchange", shareCursor);
 awareness.on("change", showCursors);
 shareCursor();
 
-try {
-  const node = await join(query.get("url") ?? `ws://${location.hostname}:8081/editor`, { name, data: String(doc.clientID) });
-  node.addEventListener("status", ({ trouble }) => show(trouble?.text ?? "Online"));
-  await synchronise(node, awareness, show);
-} catch (error) {
-  show(error);
-}
+provider.on("status", ({ status }) => show(status === "connected" ? "Online" : "Offline"));
+provider.on("connection-error", show);

@@ -3,6 +3,7 @@
 
 #[cfg(feature = "webrtc")]
 mod browser;
+mod calls;
 mod crashes;
 mod download;
 mod encrypted;
@@ -54,7 +55,7 @@ use crate::{
     base::{clock, ids::MemberId, limits::RELIABLE_BYTES_MAX},
     client::event::Neighbour,
     fuzz::TestRng as Seeded,
-    wire::{Decoder, Dialect, Object, v2::client::Credentials},
+    wire::{Decoder, Dialect, Object, call::CallTag, v2::client::Credentials},
 };
 
 /// A connection: the node's index, and its id for the connection.
@@ -106,6 +107,12 @@ impl Core {
 /// Returns a reliable message, for a test that never fills a send queue.
 fn reliable(to: Option<MemberId>, bytes: Vec<u8>, now: Instant) -> Input<'static> {
     Input::Reliable(messaging::SubmittedMessage::unbudgeted(to, bytes, now))
+}
+
+/// Returns a request or an answer, for such a test.
+fn of_call(to: MemberId, tag: CallTag, bytes: Vec<u8>, now: Instant) -> Input<'static> {
+    let message = messaging::SubmittedMessage::unbudgeted(Some(to), bytes, now);
+    Input::Reliable(messaging::SubmittedMessage { call: Some(tag), ..message })
 }
 
 fn close(mode: CloseMode) -> Input<'static> {

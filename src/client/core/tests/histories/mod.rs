@@ -7,7 +7,7 @@
 //! | `EMNETCHAIN_HISTORY_SHRINK` | shorten this many failures of each kind, instead of one |
 //! | `EMNETCHAIN_HISTORY` | tell the history of this script or seed; `RUST_LOG` adds the logs |
 //!
-//! The seeds also apply to the random tests in [`buffers`] and [`forger`].
+//! The seeds also apply to the random tests in [`buffers`], `calls` and [`forger`].
 
 #![expect(clippy::print_stderr, reason = "a long search reports as it goes")]
 
@@ -16,6 +16,8 @@ mod aged;
 #[cfg(feature = "extra-tests")]
 mod backlog;
 mod buffers;
+#[cfg(feature = "extra-tests")]
+mod calls;
 mod coincidences;
 mod direct;
 mod farewells;

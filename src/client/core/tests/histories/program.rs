@@ -90,6 +90,8 @@ pub(super) struct Program {
     /// The losses that its calls have reported, until the simulation takes them.
     pub(super) reported: LossTally,
     pub(super) last_unreached: Option<NodeEvent>,
+    /// The requests that a test has yet to take, each with the number of events seen before it.
+    pub(super) requests: Vec<(NodeEvent, usize)>,
     /// Whether it goes on reading while its queue is full, so that the driver never skips it.
     pub(super) is_slow_reader: bool,
     departed: BTreeSet<MemberId>,
@@ -130,6 +132,7 @@ impl Program {
             losses: LossTally::default(),
             reported: LossTally::default(),
             last_unreached: None,
+            requests: Vec::new(),
             is_slow_reader: false,
             departed: BTreeSet::new(),
             full_since: None,
@@ -281,6 +284,10 @@ impl Program {
             NodeEvent::Down { .. } => Some(Seen::Down),
             NodeEvent::Unreached { .. } => {
                 self.last_unreached = Some(event.clone());
+                None
+            }
+            NodeEvent::Request { .. } => {
+                self.requests.push((event.clone(), record.lives[self.life].seen.len()));
                 None
             }
             NodeEvent::Refused(_) => Some(Seen::Refused),

@@ -35,7 +35,7 @@ pub(super) struct Process {
     pub(super) program: Program,
     inbox: Vec<Arrival>,
     pub(super) due_at: Millis,
-    stopped_until: Millis,
+    pub(super) stopped_until: Millis,
 }
 
 pub(super) struct Simulation {
@@ -123,7 +123,7 @@ impl Simulation {
         self.settle();
     }
 
-    fn perform(&mut self, member: char, act: Act) {
+    pub(super) fn perform(&mut self, member: char, act: Act) {
         let (now, life) = (self.record.now, self.record.running(member));
         let process = life.and_then(|life| self.processes.get_mut(&life));
         let awake = process.filter(|process| process.stopped_until <= now);
