@@ -2,6 +2,8 @@
 
 use std::cmp::Ordering;
 
+use emnetchain::client::{Node, RequestErrorKind};
+
 use crate::{
     Version::{Current, Released},
     support::process::Terminal,
@@ -56,4 +58,24 @@ fn mixed_versions_encrypt_send_long_messages_and_list_members() {
         nodes.iter().for_each(|node| _ = node.expect("* node3 left"));
         assert_all_reach_all(&nodes, &"repaired".repeat(500));
     }
+}
+
+#[test]
+#[ignore = "needs the git history"]
+fn a_call_to_a_released_node_fails_at_once_and_is_no_message_to_it() {
+    let (service, _dir) = Current.serve_alone();
+    let url = format!("emnet://{}", service.chain());
+    let old = Terminal::named("old", &mut Released.chat(&url, "old"));
+    old.expect("knows this node");
+    let node = Node::builder(&url).join_blocking().unwrap();
+    // The first request may leave before the link is up, and the second finds that link.
+    for _ in 0..2 {
+        let call = node.sender().request(node.host().unwrap().id, "a request");
+        let error = node.block_on(call).unwrap_err();
+        assert_eq!((error.kind, error.may_be_handled), (RequestErrorKind::NoHandler, false));
+    }
+    node.broadcast("a message").unwrap();
+    old.expect("a message");
+    assert!(!old.output().contains("a request"), "{}", old.output());
+    node.leave().unwrap();
 }

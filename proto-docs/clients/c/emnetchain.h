@@ -104,6 +104,14 @@ enum emnet_result
     EMNET_UNSUPPORTED = 47,
     // The service could not be reached for 15 seconds. The node keeps trying to reach it.
     EMNET_UNAVAILABLE = 48,
+    // Request: the recipient has rejected it. emnet_last_error() has the recipient's reason.
+    EMNET_REJECTED = 60,
+    // Request: no answer has come in time.
+    EMNET_TIMEOUT = 61,
+    // Request: the recipient has left or restarted, or never was in the room.
+    EMNET_GONE = 62,
+    // Request: the recipient takes no requests.
+    EMNET_NO_HANDLER = 63,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -186,6 +194,8 @@ enum emnet_event_kind
     // The link to a neighbour has ended, and is being repaired: `side`, `text`. `code` is "left",
     // "silent", "restarted" or "replaced".
     EMNET_EVENT_DOWN = 16,
+    // The member `id` waits for emnet_respond() or emnet_reject(): `request`, `bytes`, `key`.
+    EMNET_EVENT_REQUEST = 17,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -273,6 +283,8 @@ enum emnet_option
     // Flag: joins the oldest open room of this name that has a free seat, or else a new room. It
     // needs EMNET_OPTION_SEATS.
     EMNET_OPTION_QUICK_MATCH = 208,
+    // Flag: adds the event REQUEST. Without it, a request to this node fails at once.
+    EMNET_OPTION_TAKE_REQUESTS = 209,
 };
 #ifndef __cplusplus
 #if __STDC_VERSION__ >= 202311L
@@ -339,7 +351,7 @@ typedef struct emnet_event {
     emnet_result result;
     // The member that the event is about.
     emnet_id id;
-    // A message, or the room's state.
+    // A message, a request, or the room's state.
     struct emnet_bytes bytes;
     // An English description for developers and logs. Its wording may change.
     emnet_text text;
@@ -370,6 +382,8 @@ typedef struct emnet_event {
     bool is_encrypted;
     // Whether the message was sent reliably.
     bool is_reliable;
+    // The caller's number for its request.
+    uint64_t request;
 } emnet_event;
 
 // A list of members. This structure never grows.
@@ -391,7 +405,7 @@ typedef struct emnet_answer {
     uint64_t version;
     // After a failed flush: how many messages it concerns, or 0 if that is unknown.
     uint64_t messages;
-    // The room's state.
+    // The room's state, or the answer to a request.
     struct emnet_bytes bytes;
     // The members, in the order in which they joined.
     struct emnet_member_list members;
@@ -402,6 +416,8 @@ typedef struct emnet_answer {
     bool is_expected;
     // Whether the room is closed to newcomers.
     bool is_closed;
+    // After a failed request: false if the recipient's program has not got it, and never will.
+    bool may_be_handled;
 } emnet_answer;
 
 // The state of the link to one member, which is sampled up to four times a second.
@@ -614,6 +630,38 @@ emnet_result emnet_call_wait(const struct emnet_call *call,
 //
 // Ownership: takes the call and its answer. Threads: no other thread may be using the call.
 void emnet_call_free(struct emnet_call *call);
+
+// Starts a call that sends up to EMNET_RELIABLE_BYTES_MAX to a member, in order with this node's
+// messages. The member handles it at most once, and the call's answer has that member's `bytes`.
+// The call fails after `limit_ms`, which is an hour at most. See `may_be_handled` before a retry.
+//
+// Ownership: copies `data`; free `*call` with emnet_call_free(). Threads: any.
+emnet_result emnet_request(const struct emnet_node *node,
+                           emnet_id to,
+                           const void *data,
+                           size_t size,
+                           uint32_t limit_ms,
+                           struct emnet_call **call);
+
+// Answers the EMNET_EVENT_REQUEST that had this `id` and `request`, now or in a later frame. The
+// results are as for emnet_send_to(). A second answer is dropped, and so is a late one.
+//
+// Ownership: copies `data`. Threads: any.
+emnet_result emnet_respond(const struct emnet_node *node,
+                           emnet_id id,
+                           uint64_t request,
+                           const void *data,
+                           size_t size,
+                           int32_t timeout_ms);
+
+// Like emnet_respond(), but the call fails with EMNET_REJECTED and 256 bytes of `reason` at most.
+//
+// Ownership: copies `reason`. Threads: any.
+emnet_result emnet_reject(const struct emnet_node *node,
+                          emnet_id id,
+                          uint64_t request,
+                          const char *reason,
+                          int32_t timeout_ms);
 
 // Starts a call whose answer has the `members`, including this node. A node that watches the
 // members answers from its own copy, which may be ahead of unread events. Any other node asks the

@@ -1,8 +1,8 @@
 """A device that offers a file to pages: device.py emnet://127.0.0.1/device FILE (needs the wheel)
 
-Its page is web/examples/download.html. A page sends "get", "cancel" or "uptime". The device answers
-"size N" and then "data BYTES" for each chunk, or "uptime SECONDS", or "error TEXT". Every member of
-the room may ask, so give a real device's room a token.
+Its page is web/examples/download.html. A page sends "get" or "cancel". The device sends "size N" and
+then "data BYTES" for each chunk, or "error TEXT". It answers any call with its uptime. Every member
+of the room may ask, so give a real device's room a token.
 """
 
 import asyncio
@@ -46,16 +46,17 @@ async def serve(url: str, path: Path) -> None:
         if page in uploads and uploads.pop(page).cancel():
             print(f"{page}: cancelled", flush=True)
 
+    def uptime(_: em.Request) -> bytes:
+        return b"%d s" % (time.monotonic() - started_at)
+
     # The grace keeps the device a member through short outages, and lowers its idle traffic.
-    async with em.Node(url, name="device", grace=30, watch_members=True) as node:
+    async with em.Node(url, name="device", grace=30, watch_members=True, on_request=uptime) as node:
         async for event in node:
             if isinstance(event, em.Received) and event.sender:
                 if event.data in (b"get", b"cancel"):
                     cancel(event.sender)
                 if event.data == b"get":
                     uploads[event.sender] = asyncio.create_task(upload(node, event.sender, path))
-                elif event.data == b"uptime":
-                    await node.send_to(event.sender, b"uptime %d" % (time.monotonic() - started_at))
             elif isinstance(event, em.Left):
                 cancel(event.id)
             elif isinstance(event, em.Refused):

@@ -1,7 +1,8 @@
 /* A game loop that never waits for the network: game emnet://127.0.0.1/arena NAME
  *
  * Each player walks along a line. Its position is sent unreliably in every frame, because the next
- * frame replaces a lost position. Each lap is announced reliably. Ctrl-C leaves the game.
+ * frame replaces a lost position. Each lap is announced reliably. A call asks each newcomer who it
+ * is, and the game answers such calls with its name. Ctrl-C leaves the game.
  * This file is both C99 and C++: cc game.c $(pkg-config --cflags --libs emnetchain) -o game */
 #define _POSIX_C_SOURCE 200809L
 #include <emnetchain.h>
@@ -61,6 +62,29 @@ static void show(emnet_node *node, const emnet_event *event) {
     fflush(stdout);
 }
 
+/* A real game keeps a call for each newcomer. This one follows only the latest. */
+static emnet_call *question;
+
+static void talk(emnet_node *node, const emnet_event *event, const char *name) {
+    emnet_id own;
+    if (event->kind == EMNET_EVENT_REQUEST) check(emnet_respond(node, event->id, event->request, name, strlen(name), 0));
+    if (event->kind == EMNET_EVENT_JOINED && check(emnet_get_id(node, &own)) && event->id != own) {
+        emnet_call_free(question);
+        check(emnet_request(node, event->id, "who?", 4, 5000, &question));
+    }
+}
+
+static void poll_question(void) {
+    const emnet_answer *answer;
+    const emnet_result result = question ? emnet_call_wait(question, 0, &answer) : EMNET_AGAIN;
+    if (result == EMNET_AGAIN) return;
+    /* The answer is any bytes, which could control the terminal. */
+    if (result == EMNET_OK) printf("a newcomer answers with %zu bytes\n", answer->bytes.size);
+    fflush(stdout);
+    emnet_call_free(question);
+    question = NULL;
+}
+
 int main(int argc, char **argv) {
     if (argc != 3) {
         fprintf(stderr, "usage: game URL NAME\n");
@@ -72,6 +96,7 @@ int main(int argc, char **argv) {
     check(emnet_options_new(&options));
     check(emnet_options_set_text(options, EMNET_OPTION_NAME, argv[2]));
     check(emnet_options_set_number(options, EMNET_OPTION_WATCH_MEMBERS, 1));
+    check(emnet_options_set_number(options, EMNET_OPTION_TAKE_REQUESTS, 1));
     check(emnet_options_set_number(options, EMNET_OPTION_GRACE_MS, 10000));
     check(emnet_join(argv[1], options, &node));
     emnet_options_free(options);
@@ -90,11 +115,14 @@ int main(int argc, char **argv) {
         emnet_event *event;
         while (check(emnet_next_event(node, 0, &event))) {
             show(node, event);
+            talk(node, event, argv[2]);
             if (event->kind == EMNET_EVENT_ENDED) status = event->result != EMNET_OK;
             emnet_event_free(event);
         }
+        poll_question();
         Sleep(FRAME_MS);
     }
+    emnet_call_free(question);
     emnet_node_free(node);
     return status;
 }

@@ -39,7 +39,7 @@ static class Interface {
 
     static EmnetNode Join(string name) {
         using (var options = new EmnetOptions().Set(EmnetOption.Name, name).Set(EmnetOption.WatchRoom, true)) {
-            var node = EmnetNode.Join("emnet://127.0.0.1/csharp", options.Set(EmnetOption.GraceMs, 30000));
+            var node = EmnetNode.Join("emnet://127.0.0.1/csharp", options.Set(EmnetOption.GraceMs, 30000).Set(EmnetOption.TakeRequests, true));
             Check(Finish(node.Joined()).Id == node.Id && !node.Host.HasValue && node.StateVersion == null);
             Check(Expect(node, EmnetEventKind.Host).Epoch == node.Host.Value.Epoch && node.StateVersion == 0);
             return node;
@@ -67,6 +67,14 @@ static class Interface {
         Check(!message.IsBroadcast);
         Check(SpinWait.SpinUntil(() => ada.GetLinkStats(to)?.RoundTripMs > 0, PatienceMs));
         Check(!ada.GetLinkStats(999999).HasValue && ada.Rejected == 0);
+        var call = ada.Request(to, Bytes("ping"));
+        var request = Expect(zoe, EmnetEventKind.Request);
+        Check(Text(request.Bytes) == "ping" && zoe.Respond(request, Bytes("pong"), PatienceMs) == EmnetResult.Ok);
+        Check(Text(Finish(call).Bytes) == "pong");
+        call = ada.Request(to, Bytes("ping"));
+        zoe.Reject(Expect(zoe, EmnetEventKind.Request), "not now", PatienceMs);
+        var rejection = Fails(EmnetResult.Rejected, () => Finish(call));
+        Check(rejection.Message == "not now" && rejection.Answer.MayBeHandled);
         ada.SendTo(999999, Bytes("lost"));
         Check(Fails(EmnetResult.NotReceived, () => Finish(ada.Flush())).Answer.Messages == 1);
     }

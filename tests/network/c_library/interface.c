@@ -79,6 +79,36 @@ static void every_send_arrives(void) {
     CHECK(emnet_next_event(ada, EMNET_FOREVER, &event) == EMNET_ENDED && !event);
 }
 
+static void members_call_each_other(void) {
+    ada_id = join(&ada, "ada");
+    set(EMNET_OPTION_TAKE_REQUESTS, 1);
+    bob_id = join(&bob, "bob");
+    FAILS(FINISH(emnet_request(bob, ada_id, "?", 1, PATIENCE_MS, &call)), EMNET_NO_HANDLER, "no requests");
+    CHECK(!answer->may_be_handled);
+
+    emnet_call *pending;
+    OK(emnet_request(ada, bob_id, "ping", 4, PATIENCE_MS, &pending));
+    CHECK(has(expect(bob, EMNET_EVENT_REQUEST)->bytes, "ping") && event->id == ada_id && *event->key);
+    OK(emnet_respond(bob, event->id, event->request, "pong", 4, PATIENCE_MS));
+    OK(emnet_call_wait(pending, PATIENCE_MS, &answer));
+    CHECK(has(answer->bytes, "pong"));
+    emnet_call_free(pending);
+
+    OK(emnet_request(ada, bob_id, NULL, 0, PATIENCE_MS, &pending));
+    expect(bob, EMNET_EVENT_REQUEST);
+    OK(emnet_reject(bob, event->id, event->request, "not now", PATIENCE_MS));
+    FAILS(emnet_call_wait(pending, PATIENCE_MS, &answer), EMNET_REJECTED, "not now");
+    emnet_call_free(pending);
+
+    CHECK(FINISH(emnet_request(ada, bob_id, NULL, 0, 100, &call)) == EMNET_TIMEOUT && answer->may_be_handled);
+    CHECK(emnet_request(ada, bob_id, large, sizeof large + 1, 100, &pending) == EMNET_TOO_LARGE);
+    OK(emnet_request(ada, bob_id, NULL, 0, PATIENCE_MS, &pending));
+    OK(FINISH(emnet_leave(bob, &call)));
+    CHECK(emnet_call_wait(pending, PATIENCE_MS, NULL) == EMNET_GONE);
+    emnet_call_free(pending);
+    OK(FINISH(emnet_flush(ada, &call)));
+}
+
 static void a_slow_member_fills_only_its_own_buffer(void) {
     join_two();
     set(EMNET_OPTION_EVENT_QUEUE_BYTES, 100000);
@@ -408,6 +438,7 @@ int main(int argc, char **argv) {
     CHECK(argc == 2);
     void (*run)(void) = NULL;
     CASE(every_send_arrives);
+    CASE(members_call_each_other);
     CASE(a_slow_member_fills_only_its_own_buffer);
     CASE(the_host_runs_its_room);
     CASE(getters_follow_the_events_that_were_taken);

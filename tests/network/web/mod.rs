@@ -2,6 +2,7 @@
 //! with `EMNETCHAIN_TEST_BROWSER=firefox`. `make search` and `make performance` run the long forms.
 
 pub(crate) mod browser;
+mod calls;
 mod demo;
 mod examples;
 mod figures;
@@ -18,6 +19,7 @@ mod paths;
 pub(crate) mod project;
 mod slow_members;
 pub(crate) mod tutorial;
+mod yjs;
 
 use std::path::Path;
 

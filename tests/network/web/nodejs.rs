@@ -78,10 +78,15 @@ fn nodejs_passes_the_api_cases_of_a_web_page() {
 #[test]
 #[ignore = "needs openssl, npm, clang"]
 fn the_package_obeys_the_proxies_trust_and_permissions_of_its_process() {
+    run_test_file("test/nodejs.test.ts");
+}
+
+/// Runs one of the package's files for Node.js's test runner.
+pub(super) fn run_test_file(file: &str) {
     require(&["openssl"]);
     build_package();
     let mut node = Command::new("node");
-    node.args(["--test", "--test-reporter=tap", "test/nodejs.test.ts"]).current_dir(PACKAGE);
+    node.args(["--test", "--test-reporter=tap", file]).current_dir(PACKAGE);
     let report = run_build_command(node.env("EMNETCHAIN_BINARY", crate::program()));
     let count = |name: &str| -> u32 {
         let line = report.lines().find_map(|line| line.strip_prefix(&format!("# {name} ")));

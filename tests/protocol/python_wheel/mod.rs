@@ -102,3 +102,9 @@ fn the_recipes_of_the_manual_work() {
 fn the_wheel_does_not_interfere_with_the_process_that_imports_it() {
     run("test_guest");
 }
+
+#[test]
+#[ignore = "needs python3, maturin"]
+fn members_call_each_other() {
+    run("test_calls");
+}

@@ -20,27 +20,11 @@ async def read_line(stream):
     return (await bounded(stream.readline())).decode()
 
 
-class RequestAndReply(WheelCase):
+class Calls(WheelCase):
     async def test_two_programs_answer_each_other(self):
-        [source], url = blocks("request-reply.md", "python"), await self.service()
-        for program in [await self.script(source, url) for _ in range(2)]:
-            self.assertRegex(await read_line(program.stdout), r"^n\d+ replies 'HELLO'$")
-
-    async def test_nonsense_and_another_members_reply_are_ignored(self):
-        [source] = blocks("request-reply.md", "python")
-        [asked] = await self.nodes(1)
-        program = await self.script(source, self.url)
-        request = await expect(asked, emnetchain.Received)
-        reply = request.data.replace(b'"request"', b'"reply"')
-
-        other = await self.node(self.url)
-        for data in (b"\xff", b"[" * 100_000, b'{"request": 1}', reply):
-            await other.send_to(request.sender, data)
-            self.assertIn("ignored a message", await read_line(program.stderr))
-
-        await asked.send_to(request.sender, reply)
-        lines = {await read_line(program.stdout) for _ in range(2)}
-        self.assertEqual(lines, {f"{asked.id} replies 'hello'\n", f"{other.id} did not reply\n"})
+        [source], url = blocks("calls.md", "python"), await self.service()
+        for program in [await self.python("-uc", source, url) for _ in range(2)]:
+            self.assertRegex(await read_line(program.stdout), r"^n\d+ replies b'HELLO'$")
 
 
 class Matchmaking(WheelCase):

@@ -23,7 +23,6 @@ function stop(why) {
 function receive(message) {
   const start = message.bytes.indexOf(" ".charCodeAt(0)) + 1;
   const kind = new TextDecoder().decode(message.bytes.subarray(0, start - 1));
-  if (kind === "uptime") output.value = `${message.text.slice(start)} s`;
   if (kind === "error") stop(message.text);
   if (kind === "size" && isWanted) download = { size: Number(message.text.slice(start)), received: 0, chunks: [] };
   if (!download) return;
@@ -48,8 +47,9 @@ try {
   for (const button of document.querySelectorAll("button")) {
     button.onclick = () => {
       if (!device) return show("The device is offline");
-      if (button.id !== "uptime") stop(button.id === "get" ? "Downloading…" : "Cancelled");
-      isWanted ||= button.id === "get";
+      if (button.id === "uptime") return node.request(device, "uptime").then(({ text }) => (output.value = text), show);
+      stop(button.id === "get" ? "Downloading…" : "Cancelled");
+      isWanted = button.id === "get";
       node.sendTo(device, button.id).catch(show);
     };
   }

@@ -27,6 +27,12 @@ const STREAMS = {
   "large-sendTo": ["sendTo", 1 << 20, 30],
 };
 
+/** For each series of calls, one after another: the size of a request and its answer, and their number in a round. */
+const CALLS = { calls: [16, 20_000], "large-calls": [8_000_000, 3] };
+
+/** Calls and messages take turns in this many slices of a round, because the machine's speed drifts. */
+const SLICES_MAX = 20;
+
 /** Returns a function to call for each message. It reports the time from the first to the last. */
 function stopwatch(count) {
   let [seen, began] = [0, 0];
@@ -48,8 +54,8 @@ async function load(folder) {
 }
 
 /** Joins, and waits until the link to the other member has settled. */
-async function meet(folder, url) {
-  const node = await (await load(folder))(url);
+async function meet(folder, url, options) {
+  const node = await (await load(folder))(url, options);
   await node.linked();
   await sleep(1000);
   return [node, [...node.members.keys()].find((id) => id !== node.id)];
@@ -64,6 +70,27 @@ const roles = {
   async give(folder, url, call, size, count) {
     const [[node, peer], data] = [await meet(folder, url), Buffer.alloc(size)];
     for (let sent = 0; sent <= count; sent++) await (call === "sendTo" ? node.sendTo(peer, data) : node.broadcast(data));
+  },
+  async echo(folder, url) {
+    const [node] = await meet(folder, url, { onRequest: ({ bytes }) => bytes });
+    node.addEventListener("message", ({ from, bytes }) => node.sendTo(from, bytes));
+  },
+  /** Reports the milliseconds of `count` calls, and of as many messages with their replies. */
+  async call(folder, url, size, count) {
+    const [[node, peer], data, times] = [await meet(folder, url), Buffer.alloc(size), [0, 0]];
+    let replied;
+    node.addEventListener("message", () => replied());
+    const ways = [() => node.request(peer, data), () => new Promise((resolve) => ((replied = resolve), node.sendTo(peer, data)))];
+    const slices = Math.min(count, SLICES_MAX);
+    // The first slice warms up.
+    for (let slice = 0; slice <= slices; slice++) {
+      for (const [index, way] of ways.entries()) {
+        const began = performance.now();
+        for (let done = 0; done < count / slices; done++) await way();
+        if (slice > 0) times[index] += performance.now() - began;
+      }
+    }
+    process.send(times);
   },
   takeTcp(size, count) {
     const note = stopwatch(count);
@@ -127,6 +154,12 @@ async function measure(job, folder, url) {
     using team = new Team();
     return { "MB for each further room": await team.ask("rooms", folder, url) };
   }
+  if (job in CALLS) {
+    using team = new Team();
+    team.start("echo", folder, url);
+    const [calls, messages] = await team.ask("call", folder, url, ...CALLS[job]);
+    return { "% of sendTo and a reply": (100 * calls) / messages, "µs each": (calls * 1000) / CALLS[job][1] };
+  }
   const [ours, tcp] = [await timeStream(folder, url, STREAMS[job]), await timeTcp(STREAMS[job])];
   return { "× TCP through a forwarder": ours / tcp, "µs each": (ours * 1000) / STREAMS[job][2] };
 }
@@ -138,7 +171,7 @@ function summary(values) {
 }
 
 async function main([program, ...given]) {
-  const known = [...Object.keys(STREAMS), "rooms"];
+  const known = [...Object.keys(STREAMS), ...Object.keys(CALLS), "rooms"];
   const jobs = process.env.JOBS?.split(" ") ?? known;
   if (!program || !jobs.every((job) => known.includes(job))) {
     console.error(`usage: [JOBS="${known.join(" ")}"] node nodejs-figures.js PROGRAM [PACKAGE...]`);

@@ -103,7 +103,7 @@ const TEXTS: [(emnet_option, SetText); 8] = [
 ];
 
 /// The largest value of each numeric option, and how it is applied.
-const NUMBERS: [(emnet_option, u64, SetNumber); 13] = [
+const NUMBERS: [(emnet_option, u64, SetNumber); 14] = [
     (EMNET_OPTION_GRACE_MS, GRACE_MAX.as_millis() as u64, |builder, milliseconds| {
         builder.grace(Duration::from_millis(milliseconds))
     }),
