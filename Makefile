@@ -57,7 +57,7 @@ help:
 	@echo "$$HELP_TEXT"
 
 release:
-	@tests/stages/run dist notices gate features packages api-reference
+	@tests/stages/run dist notices released-examples gate features packages api-reference
 
 platforms:
 	@tests/stages/run arm systems platform-suites firefox

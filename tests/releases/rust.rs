@@ -10,7 +10,7 @@ use crate::{
     support::{PATIENCE, process::Terminal},
 };
 
-/// A copy of the release's file, because a build of its own would take CI minutes.
+/// A copy of the release's file, because a build of its own would take minutes.
 #[allow(clippy::print_stdout, clippy::print_stderr, reason = "it is a user's program")]
 #[allow(clippy::wildcard_enum_match_arm, reason = "it is a user's program")]
 mod greet {

@@ -94,9 +94,8 @@ fn the_released_lobby_keeps_the_scores_of_its_players() {
     }
 }
 
-/// It builds the released wheel, for which CI has no time.
 #[test]
-#[ignore = "long"]
+#[ignore = "needs python3, maturin, the git history"]
 fn programs_on_the_released_and_on_the_current_wheel_greet_each_other() {
     let released = release::build("wheel");
     for server in [Released, Current] {

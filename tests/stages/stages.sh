@@ -22,7 +22,6 @@ stage_install() { .ci/install debian python nextest cargo-deny web manual; }
 stage_build() { cargo test --locked --quiet --no-run; }
 stage_build-harness() { cargo harness --locked --quiet --no-run --tests; }
 stage_build-wheel() { proto-docs/clients/native/build; }
-stage_build-baseline() { tests/releases/build program; }
 
 stage_fmt() { cargo fmt --all --check; }
 
@@ -83,18 +82,18 @@ stage_test() {
     TOKIO_WORKER_THREADS=4 bounded cargo test --locked --no-fail-fast
 }
 
-# CI's other tests. Some need the npm package or the last release, which are built while the first stage
-# runs. The simulations run in virtual time, so they can run in the background.
-readonly NEEDS_BUILDS='binary(releases) | binary(network) & test(/^(main_job|web)::/)'
+# CI's other tests. Some need the npm package, which is built while the first stage runs.
+# The simulations run in virtual time, so they can run in the background.
+readonly PAGES='binary(network) & test(/^(main_job|web)::|^plaintext::javascript_/)'
 readonly SIMULATIONS='binary(model) | binary(sim) | package(emnetchain-client) & test(/^client::core::/)'
-stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($NEEDS_BUILDS | $SIMULATIONS)"; }
-stage_suites-pages-and-releases() { tests_of_ci | run_tests --profile ci -E "$NEEDS_BUILDS"; }
+stage_suites() { tests_of_ci | run_tests --profile ci -E "not ($PAGES | $SIMULATIONS)"; }
+stage_suites-pages() { tests_of_ci | run_tests --profile ci -E "$PAGES"; }
 stage_simulations() { tests_of_ci | run_tests --profile ci --test-threads 6 -E "$SIMULATIONS"; }
+
+# --- make release
 
 # The last release's Rust examples compile against today's library.
 stage_released-examples() { tests/releases/build examples; }
-
-# --- make release
 
 # `make dist`: the one optimised build.
 stage_dist() { .ci/dist; }
@@ -102,8 +101,8 @@ stage_dist() { .ci/dist; }
 # The licence notices that those files ship must be up to date.
 stage_notices() { .ci/notices.py | diff LICENSE-THIRD-PARTY -; }
 
-# The service, the simulators, the recipes, the network and the shipped files. The network tests run
-# the shipped program.
+# The service, the simulators, the recipes, the network, the last release and the shipped files. The
+# network tests run the shipped program.
 stage_gate() {
     local part shipped=$TARGET/tmp/shipped
     rm -rf "$shipped"
