@@ -23,7 +23,7 @@
 //! | type | purpose |
 //! |---|---|
 //! | [`Node`] | reads [`NodeEvent`]s and leaves the room; also has all methods of `NodeSender` |
-//! | [`NodeSender`] | sends, calls, flushes, lists the members and changes the room, from any task |
+//! | [`NodeSender`] | sends, calls, flushes, lists members and changes the room, from any task |
 //! | [`BlockingNode`] | a node without async, for game loops and scripts |
 //!
 //! A *chain* is a line of nodes, in the order in which they joined. A node has two sides: its

@@ -178,11 +178,11 @@ impl NodeHandle {
     /// With a `reason`, it rejects the request instead.
     fn respond(
         &self,
-        (from, number): (Text, u64),
+        id: (Text, u64),
         data: &Bound<'_, PyAny>,
         reason: Option<Text>,
     ) -> PyResult<Option<Operation>> {
-        let id = RequestId { from: arguments::member_id(&from)?, number };
+        let id = RequestId { from: arguments::member_id(&id.0)?, number: id.1 };
         let (shared, bytes) =
             (Arc::clone(self.running()?), arguments::message(data, RELIABLE_BYTES_MAX)?);
         let waiting = Operation::unless_ready(async move {

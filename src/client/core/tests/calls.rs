@@ -27,6 +27,10 @@ fn without_direct_links(_: usize, settings: &mut NodeSettings) {
     settings.join.has_direct_links = false;
 }
 
+fn as_new_process(settings: &mut NodeSettings) {
+    settings.join.keys = keys::NodeKeys::new(settings.join.keys.seed, 9);
+}
+
 impl Testbed {
     fn call(&mut self, number: u64, to: MemberId, bytes: &[u8]) {
         let tag = CallTag { role: CallRole::Request, number, timeout_ms: 20_000 };
@@ -148,7 +152,7 @@ fn a_restarted_caller_gets_no_answer_to_its_earlier_process() {
     let mut area = room(|_, _| {});
     area.call(1, area.id(1), b"old");
     let (old, to) = (area.request(1, 0), area.id(1));
-    area.restart_with(0, |it| it.join.keys = keys::NodeKeys::new([9; 32], 9));
+    area.restart_with(0, as_new_process);
     area.pass(5 * SECOND);
     area.call(1, to, b"new");
     let new = area.request(1, 1);
@@ -180,7 +184,7 @@ fn a_call_ends_when_its_recipient_leaves_or_restarts() {
             area.request(to, 0);
             area.pass(SECOND);
             match does_restart {
-                true => area.restart_with(to, |it| it.join.keys = keys::NodeKeys::new([9; 32], 9)),
+                true => area.restart_with(to, as_new_process),
                 false => area.give(to, close(CloseMode::Leave)),
             }
             // Without the member list, only the silence of the old link shows a restart.
@@ -202,7 +206,7 @@ fn a_call_to_nobody_fails_soon_and_no_flush() {
 fn a_member_that_has_just_restarted_answers() {
     let mut area = room(|_, _| {});
     let to = area.id(2);
-    area.restart_with(2, |it| it.join.keys = keys::NodeKeys::new([9; 32], 9));
+    area.restart_with(2, as_new_process);
     area.until(|area| area.nodes[2].status().id.is_some());
     area.call(1, to, b"?");
     let id = area.request(2, 0);

@@ -294,13 +294,12 @@ impl Testbed {
             Action::Connect { request, .. } => {
                 self.connections += 1;
                 self.requests.push((self.now, node, request.clone()));
-                if self.is_ignored(request) {
-                    request.clear();
-                }
+                self.drop_ignored(request);
             }
             Action::Write { request, .. } => {
                 self.requests.push((self.now, node, request.clone()));
-                if self.is_ignored(request) {
+                self.drop_ignored(request);
+                if request.is_empty() {
                     return;
                 }
             }
@@ -325,7 +324,10 @@ impl Testbed {
         self.internet.execute(node, action);
     }
 
-    fn is_ignored(&self, request: &str) -> bool {
-        self.ignored.is_some_and(|text| request.contains(text))
+    /// Drops the first ignored line of a request, and the lines that depend on it.
+    fn drop_ignored(&self, request: &mut String) {
+        if let Some(at) = self.ignored.and_then(|text| request.find(text)) {
+            request.truncate(request[..at].rfind('\n').map_or(0, |end| end + 1));
+        }
     }
 }

@@ -227,7 +227,7 @@ impl OutgoingMessages {
         let started_by = |link: &OpenLink| Some(transport.peers.get(link.id)?.clock?.started_by);
         queue.interruptions += u8::from(current.is_some() && kept.is_none());
         let may_restart = queue.interruptions < INTERRUPTIONS_MAX;
-        // A peer that reads no calls would skip the frames in silence. From the log it reports a loss.
+        // A peer that reads no calls would skip the frames. From the log, it reports a loss.
         let is_call = queue.messages.front().is_some_and(|it| it.message.is_call);
         let fits = |link: &OpenLink| !is_call || transport.peers.takes_calls(link);
         queue.link = kept.or_else(|| {

@@ -140,7 +140,7 @@ impl MemberTracker {
         self.state.handle_hello();
     }
 
-    /// Returns the request that a subscriber sends with its first CONNECT, which saves a round trip.
+    /// Returns the request that a subscriber sends with its first CONNECT, to save a round trip.
     pub(super) fn ask_ahead(&mut self) -> Option<PageRequest> {
         self.is_asked_ahead = self.is_watching;
         self.is_watching.then(|| {

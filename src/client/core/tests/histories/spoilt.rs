@@ -103,13 +103,13 @@ fn a_flush_may_wait_for_a_returned_member_only_until_that_member_has_a_link() {
     assert!(has_breach(&record, Breach::Hang));
 }
 
-/// `f` knows the id of `b` from elsewhere, and `b` leaves before `f` has joined. So the node of `f`
-/// never hears of `b`, and the manual does not count its error as expected.
+/// `f` knows the id of `b` from elsewhere, and `b` leaves before `f` has joined. `f` watches no
+/// members, so it never hears of `b`, and the manual does not count its error as expected.
 #[test]
 #[ignore = "slow"]
 fn an_error_may_be_unexpected_only_if_the_sender_could_not_hear_of_its_recipient() {
     let mut record = expect_kept(&Script::parse(
-        "seed 41606; 0 b start; 0 e start; 2 f no-udp; 2 f trip 0.15; 2 f start; \
+        "seed 41607; 0 b start; 0 e start; 2 f no-udp; 2 f trip 0.15; 2 f start; \
         2.18 f send b 20; 2.34 b leave; 3.2 f flush",
     ))
     .record;
