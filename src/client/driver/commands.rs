@@ -38,8 +38,17 @@ pub(crate) enum NeighbourCommand {
 #[derive(Debug)]
 pub(crate) enum ReliableCommand {
     Send(SubmittedMessage),
-    Call { to: MemberId, tag: CallTag, done: oneshot::Sender<RequestResult> },
-    Flush { to: Option<MemberId>, done: oneshot::Sender<()> },
+    /// Begins a call. Without a `request`, `Send` brings that when there is room.
+    Call {
+        to: MemberId,
+        tag: CallTag,
+        request: Option<SubmittedMessage>,
+        done: oneshot::Sender<RequestResult>,
+    },
+    Flush {
+        to: Option<MemberId>,
+        done: oneshot::Sender<()>,
+    },
 }
 
 /// An unreliable message. These never wait behind reliable ones.

@@ -115,12 +115,13 @@ impl CommandIntake {
             AnyCommand::Reliable(ReliableCommand::Send(message)) => {
                 core.handle(Input::Reliable(message), now);
             }
-            AnyCommand::Reliable(ReliableCommand::Call { to, tag, done }) => {
+            AnyCommand::Reliable(ReliableCommand::Call { to, tag, request, done }) => {
                 if self.calls.len() >= REQUESTS_PENDING_MAX {
                     self.complete_calls(core);
                 }
                 self.calls.insert(tag.number, done);
                 core.handle(Input::Call(to, tag), now);
+                request.into_iter().for_each(|it| core.handle(Input::Reliable(it), now));
             }
             AnyCommand::Reliable(ReliableCommand::Flush { to: Some(to), done }) => {
                 self.recipient_flushes

@@ -7,10 +7,12 @@ use tokio::sync::oneshot;
 use super::NodeSender;
 use crate::{
     base::{
+        clock,
         ids::MemberId,
         limits::{REJECTION_BYTES_MAX, RELIABLE_BYTES_MAX, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX},
     },
     client::{
+        core::messaging::SubmittedMessage,
         driver::commands::ReliableCommand,
         request::{RequestError, RequestErrorKind, RequestId},
         send_error::SendError,
@@ -53,12 +55,28 @@ impl NodeSender {
         let tag =
             CallTag { role: CallRole::Request, number, timeout_ms: timeout.as_millis() as u32 };
         let (done, mut result) = oneshot::channel();
-        self.reliable.send(ReliableCommand::Call { to, tag, done }).map_err(|_| self.ended())?;
         let ended = |is_sent| Err(RequestError::new(RequestErrorKind::Ended, is_sent));
-        tokio::select! {
-            biased;
-            sent = self.submit(Some(to), message, Some(tag), false) => sent?,
-            early = &mut result => return early.unwrap_or_else(|_| ended(false)),
+        let begin = |request| {
+            let command = ReliableCommand::Call { to, tag, request, done };
+            self.reliable.send(command).map_err(|_| self.ended())
+        };
+        // Two commands would cost the node's task two turns.
+        if let Ok(permit) = self.try_reserve(Some(to), message.as_ref().len()) {
+            let (bytes, called_at) = (message.into(), clock::now());
+            begin(Some(SubmittedMessage {
+                to: Some(to),
+                bytes,
+                call: Some(tag),
+                called_at,
+                permit,
+            }))?;
+        } else {
+            begin(None)?;
+            tokio::select! {
+                biased;
+                sent = self.submit(Some(to), message, Some(tag), false) => sent?,
+                early = &mut result => return early.unwrap_or_else(|_| ended(false)),
+            }
         }
         result.await.unwrap_or_else(|_| ended(true))
     }

@@ -19,7 +19,7 @@ use crate::{
     },
     client::{
         core::{action::MemberQueryResult, messaging::SubmittedMessage, service::MemberQueryKind},
-        driver::budget::{BudgetClaim, BudgetLane},
+        driver::budget::{BudgetClaim, BudgetLane, SendPermit},
         driver::commands::{NeighbourCommand, NodeShared, ReliableCommand, UnreliableCommand},
         driver::members::MemberQuery,
         event::{LinkInfo, MemberPath, Status},
@@ -537,9 +537,7 @@ impl NodeSender {
         bytes: impl AsRef<[u8]> + Into<Vec<u8>>,
     ) -> Result<(), SendError> {
         let bytes = SendError::check_size(bytes, RELIABLE_BYTES_MAX)?;
-        self.check_alive()?;
-        let claim = BudgetClaim::new(BudgetLane::Send(to), bytes.as_ref().len());
-        let permit = Box::new(self.shared().send_budget.try_acquire(claim)?);
+        let permit = self.try_reserve(to, bytes.as_ref().len())?;
         self.enqueue(SubmittedMessage {
             to,
             bytes: bytes.into(),
@@ -547,6 +545,18 @@ impl NodeSender {
             called_at: clock::now(),
             permit,
         })
+    }
+
+    pub(super) fn try_reserve(
+        &self,
+        to: Option<MemberId>,
+        size: usize,
+    ) -> Result<Box<SendPermit>, SendError> {
+        self.check_alive()?;
+        self.shared()
+            .send_budget
+            .try_acquire(BudgetClaim::new(BudgetLane::Send(to), size))
+            .map(Box::new)
     }
 
     fn enqueue(&self, message: SubmittedMessage) -> Result<(), SendError> {

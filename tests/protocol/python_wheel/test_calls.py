@@ -52,7 +52,11 @@ class Calls(WheelCase):
 
     async def test_a_handler_keeps_its_place_among_the_senders_messages(self):
         seen = []
-        ada, bob = await self.pair(on_request=lambda request: seen.append(request.data))
+
+        async def note(request):
+            seen.append(request.data)
+
+        ada, bob = await self.pair(on_request=note)
 
         async def read():
             async for event in bob:
@@ -62,8 +66,14 @@ class Calls(WheelCase):
 
         reader = asyncio.create_task(read())
         texts = [b"%d" % number for number in range(300)]
-        sends = [(ada.request if number % 3 else ada.send_to)(bob.id, text) for number, text in enumerate(texts)]
-        await bounded(asyncio.gather(*sends))
+        calls = []
+        for number, text in enumerate(texts):
+            if number % 3:
+                calls.append(asyncio.create_task(ada.request(bob.id, text)))
+                await asyncio.sleep(0)
+            else:
+                await ada.send_to(bob.id, text)
+        await bounded(asyncio.gather(*calls))
         self.assertEqual(seen, texts)
         await bounded(bob.leave())
         await bounded(reader)
@@ -101,6 +111,17 @@ class Calls(WheelCase):
         await bounded(bob.leave())
         self.assertEqual((await self.failure(call))[:2], ("gone", True))
         await bounded(ada.leave())
+
+    async def test_a_request_waits_for_room_in_the_send_buffer_until_its_timeout(self):
+        ada, bob = await self.pair(take_requests=True, event_queue_bytes=1)
+        await bounded(ada.linked())
+        for _ in range(3):
+            await ada.send_to(bob.id, bytes(4 << 20))
+        self.assertEqual((await self.failure(ada.request(bob.id, b"never", timeout=0.2)))[:2], ("timeout", False))
+        call = asyncio.create_task(ada.request(bob.id, b"later"))
+        request = await expect(bob, Request)
+        await bob.respond(request, request.data)
+        self.assertEqual(await bounded(call), b"later")
 
     async def test_cancelled_calls_make_room_for_new_calls(self):
         ada, bob = await self.pair(take_requests=True)

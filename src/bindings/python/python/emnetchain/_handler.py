@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Union
+from collections.abc import Awaitable, Callable
+from typing import Any, Union
 
 from ._errors import RequestError
 from ._events import NodeEvent, Request
@@ -23,40 +23,45 @@ class RequestServer:
 
     def __init__(self, handle: NodeHandle, handler: Handler) -> None:
         self._handle, self._handler, self._loop = handle, handler, asyncio.get_running_loop()
-        self._tasks: set[asyncio.Task[None]] = set()
-        #: Handlers that have yet to start. The loop lets them, so that no later message overtakes.
-        self.unstarted = 0
+        self._tasks: set[asyncio.Future[Any]] = set()
+        #: Whether an async handler has yet to start. The loop lets it, so that no message overtakes.
+        self.is_starting = False
         self._spawn(self._run())
 
     def takes(self, event: NodeEvent | None) -> bool:
         if isinstance(event, Request):
-            self.unstarted += 1
-            self._spawn(self._answer(event))
+            self._settle(event, lambda: self._handler(event))
         return isinstance(event, Request)
 
-    def _spawn(self, work: Coroutine[None, None, None]) -> None:
-        task = self._loop.create_task(work)
+    def _spawn(self, work: Awaitable[Any]) -> asyncio.Future[Any]:
+        task = asyncio.ensure_future(work, loop=self._loop)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        self.is_starting = True
+        self._loop.call_soon(setattr, self, "is_starting", False)
+        return task
 
     async def _run(self) -> None:
         while self.takes(await complete(self._handle.next_request())):
             await asyncio.sleep(0)
 
-    async def _answer(self, request: Request) -> None:
-        self.unstarted -= 1
+    def _settle(self, request: Request, result: Callable[[], Any]) -> None:
         try:
-            answer = self._handler(request)
-            data = await answer if inspect.isawaitable(answer) else answer
-            await self._respond(request, b"" if data is None else data, None)
+            answer = result()
+            if inspect.isawaitable(answer):
+                self._spawn(answer).add_done_callback(lambda it: self._settle(request, it.result))
+            else:
+                self._respond(request, b"" if answer is None else answer, None)
         except RequestError as error:
-            await self._respond(request, b"", str(error))
+            self._respond(request, b"", str(error))
+        except asyncio.CancelledError:
+            self._respond(request, b"", "the handler was cancelled")
         except Exception:  # noqa: BLE001 (its text may hold secrets, so the caller does not get it)
             LOG.exception("emnetchain: on_request has failed for %s", request.sender)
-            await self._respond(request, b"", "the handler has failed")
+            self._respond(request, b"", "the handler has failed")
 
-    async def _respond(self, request: Request, data: Data, reason: str | None) -> None:
+    def _respond(self, request: Request, data: Data, reason: str | None) -> None:
         # If the node has ended, the caller learns that.
         with contextlib.suppress(ConnectionError):
             if waiting := self._handle.respond((request.sender, request.number), data, reason):
-                await complete(waiting)
+                self._spawn(complete(waiting)).add_done_callback(lambda it: it.cancelled() or it.exception())

@@ -102,8 +102,8 @@ class _NodeBase:
         - `watch_away` implies `watch_members`, and adds the events `Away` and `Back`.
         - `watch_delivery` adds the event `Unreached`.
         - `take_requests` adds the event `Request`.
-        - `on_request`, for a `Node`, gets each `Request` instead, in a task of its own. It may be
-          async, and returns the answer or raises `RequestError`.
+        - `on_request`, for a `Node`, gets each `Request` instead. It returns the answer or raises
+          `RequestError`. If it is async, it runs in a task of its own.
         - `strict` and `require_encryption` have no effect: every node works that way.
         """
         if on_request is not None and not (callable(on_request) and isinstance(self, Node)):
@@ -317,7 +317,7 @@ class Node(_NodeBase):
         """
         handle, server = self._joined(), self._server
         while True:
-            if monotonic() > self._slice.ends_at or (server and server.unstarted):
+            if monotonic() > self._slice.ends_at or (server and server.is_starting):
                 await self._slice.renew()
             event = handle.try_next() or await complete(handle.next())
             if not (server and server.takes(event)):
