@@ -258,7 +258,7 @@ namespace EMNetChain {
 
         /// <summary>Like Respond, but the call fails with Rejected and this reason.</summary>
         public EmnetResult Reject(EmnetEvent request, string reason, int timeoutMs = 0) =>
-            Send(request, default, timeoutMs, (NodeHandle node, EmnetEvent it, ref byte data, UIntPtr size, int ms) =>
+            Send(request, ReadOnlySpan<byte>.Empty, timeoutMs, (NodeHandle node, EmnetEvent it, ref byte data, UIntPtr size, int ms) =>
                 emnet_reject(node, it.Id, it.Request, Utf8(reason), ms));
 
         /// <summary>Finishes when the service has accepted the node. The answer has Id and Key.</summary>
