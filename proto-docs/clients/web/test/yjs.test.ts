@@ -72,7 +72,7 @@ for (const doesLeave of [false, true]) {
   test(`a late joiner downloads the document once${doesLeave ? ", although its source leaves midway" : ""}`, PATIENTLY, async (t) => {
     const room = crypto.randomUUID();
     const members = [await open(t, room, manuscript()), await open(t, room), await open(t, room)] as const;
-    const size = Y.encodeStateAsUpdate(members[0].doc).length;
+    const size = Y.encodeStateAsUpdateV2(members[0].doc).length;
     const prototype = Object.getPrototypeOf(members[0].node) as Node;
     const { request } = prototype;
     let downloaded = 0;

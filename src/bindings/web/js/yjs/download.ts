@@ -9,7 +9,7 @@ import * as Y from "yjs";
 /** A piece is a quarter of what has arrived so far, within these limits. */
 const [PIECE_BYTES_MIN, PIECE_BYTES_MAX] = [32 << 10, 2 << 20];
 
-/** The first byte of an answer. The update follows it. */
+/** The first byte of an answer. The update follows it, in Yjs's format V2, which is smaller. */
 const [EQUAL, PARTIAL, COMPLETE] = [0, 1, 2];
 
 /** Every update repeats all deletions, so equal documents exchange none. */
@@ -51,7 +51,7 @@ export function answer(doc: Y.Doc, request: Uint8Array): Uint8Array {
   if (readUint8Array(decoder, 32).join() === fingerprint(doc).join()) return concat(EQUAL);
   const vector = readTailAsUint8Array(decoder);
   const piece = encodePiece(doc, Y.decodeStateVector(vector), limit);
-  return piece ? concat(PARTIAL, piece) : concat(COMPLETE, Y.encodeStateAsUpdate(doc, vector));
+  return piece ? concat(PARTIAL, Y.convertUpdateFormatV1ToV2(piece)) : concat(COMPLETE, Y.encodeStateAsUpdateV2(doc, vector));
 }
 
 export class Download {
@@ -74,12 +74,12 @@ export class Download {
       kind = reply[0];
       if (kind === EQUAL) return;
       const piece = reply.subarray(1);
-      const clocks = [...Y.parseUpdateMeta(piece).to];
+      const clocks = [...Y.parseUpdateMetaV2(piece).to];
       if (kind === PARTIAL && clocks.every(([client, clock]) => clock <= (known.get(client) ?? 0))) throw new Error("a piece has nothing new");
       for (const [client, clock] of clocks) this.#clocks.set(client, clock);
       this.#pieces.push(piece);
     }
     this.#clocks.clear();
-    Y.applyUpdate(this.#doc, Y.mergeUpdates(this.#pieces.splice(0)), origin);
+    Y.applyUpdateV2(this.#doc, Y.mergeUpdatesV2(this.#pieces.splice(0)), origin);
   }
 }
