@@ -80,7 +80,7 @@ fn five_pages_end_equal_and_their_document_outlasts_a_restart_of_everything() {
 
     tabs[1].ask("reload", ());
     tabs[2].ask("freeze", true);
-    let is_leader = |id: &u8| hosted.metric(*id, "emnetchain_raft_is_leader") == 1.0;
+    let is_leader = |id: &u8| hosted.metric(*id, "raft_is_leader") == 1.0;
     let killed = eventually("there is a leader", || INSTANCES.into_iter().find(is_leader));
     hosted.kill(killed);
     write(&tabs[0], "e");
