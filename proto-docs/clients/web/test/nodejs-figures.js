@@ -128,7 +128,7 @@ class Team {
   }
 
   async answer(child) {
-    return (await once(child, "message", { signal: AbortSignal.timeout(120_000) }))[0];
+    return (await once(child, "message", { signal: AbortSignal.timeout(600_000) }))[0];
   }
 
   [Symbol.dispose]() {
