@@ -1,24 +1,16 @@
 // Calls between members. It runs as nodejs.test.ts does.
 
 import assert from "node:assert/strict";
-import { mkdtempDisposableSync } from "node:fs";
-import { tmpdir } from "node:os";
-import { after, test, type TestContext } from "node:test";
+import { test, type TestContext } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { join, type JoinOptions, type Node, type NodeEventMap, Rejection } from "emnetchain";
 
-import { startService } from "./servers.ts";
+import { startSharedService } from "./servers.ts";
 
 const PATIENTLY = { timeout: 90_000 };
 
-const program = process.env.EMNETCHAIN_BINARY ?? assert.fail("set EMNETCHAIN_BINARY to the service's program");
-const directory = mkdtempDisposableSync(`${tmpdir()}/emnetchain-`);
-const service = await startService(program, directory.path);
-after(async () => {
-  await service[Symbol.asyncDispose]();
-  directory.remove();
-});
+const { service } = await startSharedService();
 
 async function pair(t: TestContext, first: JoinOptions, second: JoinOptions): Promise<[Node, Node]> {
   const url = `ws://127.0.0.1:${String(service.port)}/${crypto.randomUUID()}`;

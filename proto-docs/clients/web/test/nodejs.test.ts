@@ -4,28 +4,21 @@
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { mkdirSync, mkdtempDisposableSync, readFileSync, statSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
 import { dirname } from "node:path";
-import { after, describe, test, type TestContext } from "node:test";
+import { describe, test, type TestContext } from "node:test";
 import { inspect, promisify } from "node:util";
 
 import { join, type Node, type NodeEvent, type NodeEventMap } from "emnetchain";
 
-import { Routes, startService } from "./servers.ts";
+import { Routes, startService, startSharedService } from "./servers.ts";
 
 const PACKAGE = dirname(import.meta.dirname);
 const TIMEOUT_MS = 90_000;
 const PATIENTLY = { timeout: TIMEOUT_MS };
 const PERMISSION = ["--permission", "--allow-worker", `--allow-fs-read=${PACKAGE}`];
 
-const program = process.env.EMNETCHAIN_BINARY ?? assert.fail("set EMNETCHAIN_BINARY to the service's program");
-const directory = mkdtempDisposableSync(`${tmpdir()}/emnetchain-`);
-const service = await startService(program, directory.path);
+const { program, directory, service } = await startSharedService();
 const CA = `${directory.path}/ca.pem`;
-after(async () => {
-  await service[Symbol.asyncDispose]();
-  directory.remove();
-});
 
 /** How a program is started. `setup` is code that runs first. */
 interface Launch {

@@ -1,13 +1,15 @@
-// The servers of nodejs.test.ts. All of them listen on loopback.
+// The servers of the tests in Node.js. All of them listen on loopback.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
-import { chmodSync } from "node:fs";
+import { chmodSync, mkdtempDisposableSync } from "node:fs";
 import http from "node:http";
 import net from "node:net";
+import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import type { Duplex } from "node:stream";
+import { after } from "node:test";
 
 const HOST = "127.0.0.1";
 
@@ -48,6 +50,18 @@ export async function startService(program: string, directory: string, moreFlags
       await exited;
     },
   };
+}
+
+/** Starts the service of a test file, which stops after its last test. The directory has its certificates. */
+export async function startSharedService(): Promise<{ program: string; directory: { path: string }; service: Service }> {
+  const program = process.env.EMNETCHAIN_BINARY ?? assert.fail("set EMNETCHAIN_BINARY to the service's program");
+  const directory = mkdtempDisposableSync(`${tmpdir()}/emnetchain-`);
+  const service = await startService(program, directory.path);
+  after(async () => {
+    await service[Symbol.asyncDispose]();
+    directory.remove();
+  });
+  return { program, directory, service };
 }
 
 async function listen(server: net.Server): Promise<number> {
