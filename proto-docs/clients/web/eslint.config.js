@@ -7,7 +7,7 @@ export default defineConfig(
   { ignores: ["**/dist", "**/js/engine"] },
   js.configs.recommended,
   { languageOptions: { globals: globals.browser } },
-  { files: ["**/{bundle,keeper,order-functions,serve-demo,write-glue}.js", "**/test/{browser,nodejs-figures,webkit}.js"], languageOptions: { globals: globals.node } },
+  { files: ["**/{bundle,keeper,order-functions,rival-servers,serve-demo,write-glue}.js", "**/test/{browser,nodejs-figures,webkit}.js"], languageOptions: { globals: globals.node } },
   {
     files: ["src/bindings/web/js/**/*.ts"],
     extends: [typescript.configs.strictTypeChecked],

@@ -1,12 +1,19 @@
 //! A member in any language, which says when it began to join, and when a message arrived.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use serde_json::Value;
 
 use crate::{
     links::poll,
-    support::{net::Host, python::wheel_python, release},
+    support::{
+        net::{Host, SERVICE_NAME},
+        python::wheel_python,
+        release,
+    },
     terminal::Terminal,
     web::{
         browser::{Browser, SITE, Tab},
@@ -16,6 +23,8 @@ use crate::{
 
 const PYTHON: &str = include_str!("member.py");
 const JAVASCRIPT: &str = include_str!("member.js");
+const RIVALS: &str = include_str!("rivals.js");
+const RIVAL_PACKAGES: &str = "peer@1.0.2 peerjs@1.5.5 ws@8.23.4";
 
 /// Lets Node.js answer each line of its input, as `member.py` does.
 const NODEJS_LOOP: &str = r#"
@@ -31,6 +40,16 @@ pub(super) enum Client {
     Released,
     NodeJs,
     Page,
+    /// A page with PeerJS.
+    PeerJs,
+    /// A page whose messages pass a plain WebSocket server.
+    WebSocket,
+}
+
+impl Client {
+    pub(super) fn is_page(self) -> bool {
+        matches!(self, Self::Page | Self::PeerJs | Self::WebSocket)
+    }
 }
 
 /// The built clients. Create them before the test network, which has no package registry.
@@ -42,9 +61,20 @@ pub(super) struct Clients {
 impl Clients {
     pub(super) fn build() -> Self {
         wheel_python();
-        let project = Project::new("");
+        let project = Project::new(RIVAL_PACKAGES);
+        project.write("rival-servers.js", include_str!("rival-servers.js"));
         project.write("member.js", &format!("{JAVASCRIPT}{NODEJS_LOOP}"));
         Self { released_python: release::build("wheel"), project }
+    }
+
+    /// Starts the servers of PeerJS and of the plain WebSocket rooms, with TLS if `ca` is given.
+    pub(super) fn start_rival_servers(&self, host: &Host, ca: Option<&Path>) -> Terminal {
+        let files = ca.map_or_default(|it| {
+            format!("{} {}", it.display(), it.with_file_name("privkey.pem").display())
+        });
+        let servers = self.project.start(host, &format!("node rival-servers.js {files}"));
+        servers.expect("both listen");
+        servers
     }
 
     /// Starts a new process or tab, so that a join includes the start of the engine. `ca` is the
@@ -60,6 +90,11 @@ impl Clients {
             command.args(["-IBc", PYTHON]).args(ca);
             Terminal::start(command)
         };
+        let page = |script: &str| {
+            let tab = browser.expect("a page needs a browser").open(&format!("{SITE}/test/"));
+            tab.run(&format!("{script}; 0"));
+            Member::Tab(tab)
+        };
         let terminal = match client {
             Client::Python => python(wheel_python()),
             Client::Released => python(&self.released_python),
@@ -67,10 +102,15 @@ impl Clients {
                 let trust = ca.map_or_default(|it| format!("NODE_EXTRA_CA_CERTS={}", it.display()));
                 self.project.start(host, &format!("env {trust} node member.js"))
             }
-            Client::Page => {
-                let tab = browser.expect("a page needs a browser").open(&format!("{SITE}/test/"));
-                tab.run(&format!("{JAVASCRIPT} 0"));
-                return Member::Tab(tab);
+            Client::Page => return page(JAVASCRIPT),
+            Client::PeerJs => {
+                let library = self.project.path().join("node_modules/peerjs/dist/peerjs.min.js");
+                let library = fs::read_to_string(library).unwrap();
+                let enter = format!("(...args) => enterPeerJs(...args, 'stun:{SERVICE_NAME}')");
+                return page(&format!("{library}\n{RIVALS} globalThis.enter = {enter}"));
+            }
+            Client::WebSocket => {
+                return page(&format!("{RIVALS} globalThis.enter = enterWebSocket"));
             }
         };
         let mut member = Member::Process { terminal, bytes_read: 0 };

@@ -1,5 +1,6 @@
 //! Counts the round trips that users wait for: until a newcomer and a member have exchanged their
-//! first messages, and until a message has crossed the gap that a killed member leaves.
+//! first messages, and until a message has crossed the gap that a killed member leaves. PeerJS and
+//! a plain WebSocket server run in the same network, for comparison.
 
 mod cost;
 mod member;
@@ -9,13 +10,13 @@ use std::{path::PathBuf, thread::sleep, time::Duration};
 use emnetchain_common::base::clock;
 
 use self::member::{
-    Client::{self, NodeJs, Page, Python, Released},
+    Client::{self, NodeJs, Page, PeerJs, Python, Released, WebSocket},
     Clients, Member,
 };
 use crate::{
     hosted::Hosted,
     is_soak,
-    support::net::Access,
+    support::net::{Access, SERVICE_NAME},
     web::{browser::Browser, new_urls},
 };
 
@@ -24,6 +25,9 @@ const SHORT: usize = 100;
 /// Too large to travel through the service, so it needs a link.
 const LARGE: usize = 20_000;
 
+/// The site of the servers of PeerJS and of the plain WebSocket rooms.
+const RIVALS: u8 = 5;
+
 /// The first of eight sites behind home routers, and of two behind each other kind of network.
 const HOME: u8 = 10;
 const SYMMETRIC: u8 = 20;
@@ -31,7 +35,7 @@ const NO_UDP: u8 = 22;
 
 /// A case's name, its first site, the clients of the member and of the newcomer, and the size of
 /// the newcomer's broadcast.
-const EXCHANGES: [(&str, u8, [Client; 2], usize); 14] = [
+const EXCHANGES: [(&str, u8, [Client; 2], usize); 18] = [
     ("direct", HOME, [Python; 2], SHORT),
     ("relayed", SYMMETRIC, [Python; 2], SHORT),
     ("without UDP", NO_UDP, [Python; 2], SHORT),
@@ -39,10 +43,14 @@ const EXCHANGES: [(&str, u8, [Client; 2], usize); 14] = [
     ("a page joins a native node", HOME, [Python, Page], SHORT),
     ("a native node joins a page", HOME, [Page, Python], SHORT),
     ("Node.js", HOME, [NodeJs; 2], SHORT),
+    ("pages with PeerJS", HOME, [PeerJs; 2], SHORT),
+    ("pages with a WebSocket server", HOME, [WebSocket; 2], SHORT),
     ("20 kB, direct", HOME, [Python; 2], LARGE),
     ("20 kB, relayed", SYMMETRIC, [Python; 2], LARGE),
     ("20 kB, pages", HOME, [Page; 2], LARGE),
     ("20 kB, Node.js", HOME, [NodeJs; 2], LARGE),
+    ("20 kB, pages with PeerJS", HOME, [PeerJs; 2], LARGE),
+    ("20 kB, pages with a WebSocket server", HOME, [WebSocket; 2], LARGE),
     ("the last release", HOME, [Released; 2], SHORT),
     ("joining the last release", HOME, [Released, Python], SHORT),
     ("joined by the last release", HOME, [Python, Released], SHORT),
@@ -84,6 +92,7 @@ impl World {
         round_trip: Duration,
     ) -> Self {
         let kinds = [
+            (RIVALS, 1, Access::Server),
             (HOME, 8, Access::Home),
             (SYMMETRIC, 2, Access::Symmetric),
             (NO_UDP, 2, Access::NoUdp),
@@ -98,10 +107,12 @@ impl World {
     }
 
     fn print_exchanges(&self) {
+        let _servers =
+            self.clients.start_rival_servers(self.hosted.net.host(RIVALS), self.ca.as_deref());
         for (name, site, clients, size) in EXCHANGES {
             let sites = [site, site + 1];
             let browser = |at: usize| Browser::start(self.hosted.net.host(sites[at]));
-            let browsers = [0, 1].map(|at| (clients[at] == Page).then(|| browser(at)));
+            let browsers = [0, 1].map(|at| clients[at].is_page().then(|| browser(at)));
             self.print(name, || {
                 let urls = new_urls();
                 let [mut member, mut newcomer] =
@@ -152,8 +163,17 @@ impl World {
     }
 
     fn url(&self, urls: &[String; 2], client: Client) -> String {
-        let url = &urls[usize::from(matches!(client, NodeJs | Page))];
-        if self.ca.is_some() { url.replace("://", "s://") } else { url.clone() }
+        let [native, web] = urls;
+        let rival = |port| {
+            web.replace(&format!("{SERVICE_NAME}:8081"), &format!("host{RIVALS}.test:{port}"))
+        };
+        let url = match client {
+            Python | Released => native.clone(),
+            NodeJs | Page => web.clone(),
+            PeerJs => rival(9000),
+            WebSocket => rival(9001),
+        };
+        if self.ca.is_some() { url.replace("://", "s://") } else { url }
     }
 
     /// Waits until links are up, and have found their best paths.
