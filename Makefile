@@ -44,6 +44,7 @@ Tools
 
 Environment variables for tests
   EMNETCHAIN_TEST_PROGRAM=PATH     run the network tests against another build of the server
+  EMNETCHAIN_TEST_PYTHON=PATH      run the Python tests with an interpreter that has another wheel
   EMNETCHAIN_TEST_BROWSER=firefox  run the browser tests in Firefox instead of Chromium
   EMNETCHAIN_TEST_SCREENSHOT=FILE  save the demo test's screenshot, for the README
   EMNETCHAIN_TEST_FILE_MB=200      set the file size of the measured transfers, which needs 9 GB of

@@ -26,7 +26,7 @@ fn wait_for_clients(host: &Host, count: u32) {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, python3, maturin, nc"]
-fn the_readme_works_from_top_to_bottom() {
+fn the_readme_works_from_top_to_bottom_twice() {
     require(&["nc", "curl"]);
     wheel_python();
     let (mut net, dir) = (Net::new(), TempDir::new().unwrap());
@@ -41,22 +41,25 @@ fn the_readme_works_from_top_to_bottom() {
         blocks::<1>(&page(&format!("proto-docs/{client}")), "shell");
     }
     // With `exec`, closing the terminal waits until the service has exited and freed its ports.
-    let service = open(&format!("exec {run}"));
-    service.expect("HTTP Server listening on 127.0.0.1:9180");
-    interrupt(service);
     let start_cluster = || {
         let cluster = open(&format!("exec {dev}"));
         cluster.expect("The cluster is ready");
         cluster
     };
 
-    let cluster = start_cluster();
-    follow_chat(host, open, &readme, &chat);
-    follow_failover(host, open, &cluster, &chat);
-    follow_connects(host, open, &connects);
-    interrupt(cluster);
-    let _cluster = start_cluster();
-    follow_reconnects(host, open, &readme, &reconnects);
+    for _ in 0..2 {
+        let service = open(&format!("exec {run}"));
+        service.expect("HTTP Server listening on 127.0.0.1:9180");
+        interrupt(service);
+        let cluster = start_cluster();
+        follow_chat(host, open, &readme, &chat);
+        follow_failover(host, open, &cluster, &chat);
+        follow_connects(host, open, &connects);
+        interrupt(cluster);
+        let cluster = start_cluster();
+        follow_reconnects(host, open, &readme, &reconnects);
+        interrupt(cluster);
+    }
 }
 
 /// The steps end by dropping the room, so that a reader can repeat them.

@@ -15,8 +15,12 @@ pub const PLAIN_EXAMPLE: &str =
 
 /// Returns the interpreter of an environment that has the wheel, which is built on first use. Run
 /// it with `-I`, so that `PYTHONPATH` cannot put another package in the wheel's place.
+/// `EMNETCHAIN_TEST_PYTHON` names the interpreter of another environment instead.
 pub fn wheel_python() -> &'static Path {
     static PYTHON: LazyLock<PathBuf> = LazyLock::new(|| {
+        if let Some(given) = std::env::var_os("EMNETCHAIN_TEST_PYTHON") {
+            return given.into();
+        }
         super::privileged::require(&["python3", "flock"]);
         // A soak test uses a release build. Ten debug builds starve each other of CPU, and BBR then
         // takes seconds to send a small backlog.

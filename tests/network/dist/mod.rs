@@ -54,7 +54,7 @@ fn unpack(text: &str) -> TempDir {
 
 #[test]
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, python3, maturin, cargo-zigbuild"]
-fn the_files_of_a_release_run_the_tutorial() {
+fn the_files_of_a_release_run_the_tutorial_twice() {
     let dir = TempDir::new().unwrap();
     for file in artifacts() {
         fs::copy(&file, dir.path().join(file.file_name().unwrap())).unwrap();
@@ -68,5 +68,7 @@ fn the_files_of_a_release_run_the_tutorial() {
         [ $(command -v EMNetChain) = /usr/local/bin/EMNetChain ]";
     let commands = format!("sudo() {{ \"$@\"; }}\n{}{check}", install.repeat(2));
     crate::terminal::open_shell(host, dir.path(), &commands).succeed();
-    follow_after_install(host, dir.path());
+    for _ in 0..2 {
+        follow_after_install(host, dir.path());
+    }
 }

@@ -56,7 +56,7 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     fs::write(dir.join("bot.py"), program).unwrap();
     fs::write(dir.join("index.html"), &html).unwrap();
     let open = |typed: &str| crate::terminal::open_shell(host, dir, typed);
-    let _site = open(&serve);
+    let mut site = open(&format!("exec {serve}"));
     eventually("the page is served", || (fetch(host, url) == html).then_some(()));
 
     let without_service = Browser::start(host);
@@ -66,7 +66,7 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     // With `exec`, the terminal's exit status is that of the command.
     let mut service = open(&format!("exec {run}"));
     service.expect("The cluster is ready");
-    let bot = open(&run_bot);
+    let mut bot = open(&format!("exec {run_bot}"));
     bot.expect("Joined(");
     let browser = Browser::start(host);
     let tab = enter(&browser, url);
@@ -93,6 +93,14 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     assert_eq!(tab.run(&format!("{SHOWN}.includes('has left')")), false);
     assert!(!bot.output().contains("Left("), "a member has left");
 
+    host.shell(&format!("kill -CONT {}", pid_of(&service, 1)));
+    for tab in [tab, newcomer] {
+        tab.ask("close", ());
+    }
+    for terminal in [&mut bot, &mut site] {
+        terminal.signal("INT");
+        terminal.close();
+    }
     service.signal("INT");
     assert!(service.close().success());
 }
