@@ -1,13 +1,15 @@
 #!/bin/bash
-# Makes stand-ins for the images that the recipes would pull. It runs on a test machine, in /src.
+# Makes stand-ins for the images that the recipes would pull. It runs on a test machine, in a checkout.
 set -euo pipefail
 
-named() { grep -hom1 "$1:[^ ]*" /src/deploy/docker/{Dockerfile,compose.yml}; }
+readonly CHECKOUT=$PWD
+
+named() { grep -hom1 "$1:[^ ]*" "$CHECKOUT"/deploy/docker/{Dockerfile,compose.yml}; }
 derive() { { echo 'FROM base' && cat; } | docker build --quiet --tag "$(named "$1")" --file - .; }
 
 cd "$(mktemp -d)"
 tar -cC /opt/base-image . | docker import - base
-cp /src/target/release/EMNetChain /opt/prometheus .
+cp "$CHECKOUT/target/release/EMNetChain" /opt/prometheus .
 
 # Compiling would take most of an hour. One test runs the recorded command with the real cargo.
 cat >cargo <<'END'

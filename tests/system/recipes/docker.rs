@@ -3,6 +3,7 @@
 use std::{fs, path::Path, process::Command};
 
 use super::{
+    checkout::Checkout,
     files::{commands, deploy, scripts},
     machine::Machine,
     process::{PROGRAM, Terminal, shell},
@@ -104,21 +105,38 @@ fn a_mount_that_the_container_cannot_use_is_reported_with_its_remedy() {
     machine.wait_for("docker exec repaired EMNetChain health");
 }
 
+/// Runs the guide's commands for the operator's own machine on the first host, and delivers the
+/// files that they copy.
+pub(crate) fn build_and_copy(hosts: &[Machine; 3], commands: &str) {
+    const SCP: &str = r#"scp() { install -D -t "/root/${!#}" "${@:1:$#-1}"; }"#;
+    hosts[0].make_base_images();
+    hosts[0].run(&format!("{SCP}\n{commands}"));
+    for (n, host) in (1..).zip(hosts) {
+        shell(&hosts[0].home(), &format!("mv root@host{n}.test:/* '{}'", host.home().display()));
+    }
+}
+
+pub(crate) fn install_cluster(net: &mut Net, checkout: Checkout) -> [Machine; 3] {
+    let page = checkout.deploy("docker/README.md");
+    let [build, configure, start, check] =
+        ["1. Build, and create certificates", "2. Configure", "3. Start", "4. Check it"]
+            .map(|heading| commands(&page, heading).join("\n").replace(".example", ".test"));
+    let hosts = [1, 2, 3].map(|site| Machine::boot_in(net.add(site, Access::Server), checkout));
+    net.name(&[1, 2, 3]);
+    build_and_copy(&hosts, &build);
+    for (n, host) in (1..).zip(&hosts) {
+        host.run(&format!("cd\n{}\n{start}", configure.replacen("n=1", &format!("n={n}"), 1)));
+    }
+    hosts.iter().for_each(|host| assert!(host.run(&check).contains("leader")));
+    hosts
+}
+
 #[test]
 #[ignore = "needs root, bwrap, machines"]
 fn a_cluster_survives_recreated_containers_and_power_cuts() {
-    const SCP: &str = r#"scp() { install -D -t "/root/${!#}" "${@:1:$#-1}"; }"#;
-    let [build, configure, start, check, remove] = scripts("docker/README.md");
+    let [_, _, start, check, _, _, remove, _] = scripts("docker/README.md");
     let mut net = Net::new();
-    let mut hosts = [1, 2, 3].map(|site| Machine::boot(net.add(site, Access::Server)));
-    net.name(&[1, 2, 3]);
-    hosts[0].make_base_images();
-    hosts[0].run(&format!("{SCP}\n{build}"));
-    for (n, host) in (1..).zip(&hosts) {
-        shell(&hosts[0].home(), &format!("mv root@host{n}.test:/* '{}'", host.home().display()));
-        host.run(&format!("cd\n{}{start}", configure.replacen("n=1", &format!("n={n}"), 1)));
-    }
-    hosts.iter().for_each(|host| assert!(host.run(&check).contains("leader")));
+    let mut hosts = install_cluster(&mut net, Checkout::Current);
     let room = Room::open(&hosts[0], net.add(4, Access::Home), "emnet://chain.test");
 
     hosts[0].run("echo 'colour = 1' >> /etc/emnetchain/emnetchain.toml");

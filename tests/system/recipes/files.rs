@@ -15,7 +15,8 @@ pub(crate) fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-pub(crate) fn deploy(name: &str) -> PathBuf {
+/// An absolute path, such as that of a page of the last release, stays as it is.
+pub(crate) fn deploy(name: impl AsRef<Path>) -> PathBuf {
     repository().join("deploy").join(name)
 }
 
@@ -27,7 +28,7 @@ fn logical_lines(text: &str) -> Vec<String> {
 }
 
 /// Returns the commands in the `shell` blocks of one section of a page.
-pub(crate) fn commands(page: &str, heading: &str) -> Vec<String> {
+pub(crate) fn commands(page: impl AsRef<Path>, heading: &str) -> Vec<String> {
     let page = fs::read_to_string(deploy(page)).unwrap();
     let section = page.split("\n## ").find(|section| section.lines().next() == Some(heading));
     let blocks = section.expect(heading).split("```shell\n").skip(1);
@@ -39,7 +40,7 @@ pub(crate) fn commands(page: &str, heading: &str) -> Vec<String> {
 
 /// Returns all `shell` blocks of a page, with the test network's names. The count is fixed, so that
 /// a new block cannot go untested.
-pub(crate) fn scripts<const N: usize>(page: &str) -> [String; N] {
+pub(crate) fn scripts<const N: usize>(page: impl AsRef<Path>) -> [String; N] {
     let page = fs::read_to_string(deploy(page)).unwrap().replace(".example", ".test");
     let blocks = page.split("```shell\n").skip(1).map(|rest| rest.split_once("```").unwrap().0);
     blocks.map(str::to_owned).collect::<Vec<_>>().try_into().expect("the test knows every block")

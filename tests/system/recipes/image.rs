@@ -6,7 +6,8 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, deploy, items, text, yaml},
+    checkout::Checkout,
+    files::{commands, items, text, yaml},
     machine::Machine,
     process::shell,
 };
@@ -21,17 +22,18 @@ pub(crate) struct ImageConfig {
 }
 
 pub(crate) struct Image {
+    pub(crate) tag: String,
     pub(crate) root: TempDir,
     pub(crate) config: ImageConfig,
 }
 
 impl Image {
-    pub(crate) fn build() -> Self {
+    pub(crate) fn build(checkout: Checkout) -> Self {
         let (mut net, root) = (Net::new(), TempDir::new().unwrap());
-        let machine = Machine::boot(net.add(1, Access::Server));
+        let machine = Machine::boot_in(net.add(1, Access::Server), checkout);
         machine.make_base_images();
-        machine.run(&commands("docker/container.md", "Build and start")[0]);
-        let manifest = yaml(&deploy("kubernetes/statefulset.yaml"));
+        machine.run(&commands(checkout.deploy("docker/container.md"), "Build and start")[0]);
+        let manifest = yaml(&checkout.deploy("kubernetes/statefulset.yaml"));
         let tag = text(&manifest["spec"]["template"]["spec"]["containers"][0]["image"]);
         machine.run(&format!("docker export -o /root/image.tar $(docker create {tag})"));
         shell(root.path(), &format!("tar -xf '{}/image.tar'", machine.home().display()));
@@ -42,6 +44,7 @@ impl Image {
         let env = list("Env").map(|variable| variable.split_once('=').unwrap());
         let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let command = list("Entrypoint").chain(list("Cmd")).map(str::to_owned).collect();
-        Self { root, config: ImageConfig { user: text(&config["User"]).to_owned(), env, command } }
+        let config = ImageConfig { user: text(&config["User"]).to_owned(), env, command };
+        Self { tag: tag.to_owned(), root, config }
     }
 }

@@ -1,12 +1,14 @@
 //! Replays the commands of the guides in `deploy/kubernetes`. An unknown command fails the test.
 
-use std::{fs, path::PathBuf};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    files::{commands, items, repository, text, yaml, yaml_documents},
+    checkout::Checkout,
+    files::{commands, items, text, yaml, yaml_documents},
+    image::Image,
     pods::{StatefulSet, copy_all, user},
     process::{Terminal, shell},
 };
@@ -16,6 +18,8 @@ const SET: &str = "statefulset/emnetchain";
 
 pub(crate) struct Operator {
     pub(crate) set: StatefulSet,
+    /// The source of the guides, the manifests and the operator's own program.
+    pub(crate) checkout: Checkout,
     workdir: TempDir,
     /// The cluster id that a command printed last.
     cluster: String,
@@ -27,9 +31,15 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub(crate) fn new() -> Self {
-        let (set, workdir) = (StatefulSet::new(), TempDir::new().unwrap());
+        Self::starting_in(Checkout::Current)
+    }
+
+    pub(crate) fn starting_in(checkout: Checkout) -> Self {
+        let images = BTreeSet::from([Checkout::Current, checkout]).into_iter().map(Image::build);
+        let (set, workdir) = (StatefulSet::new(images.collect()), TempDir::new().unwrap());
         Self {
             set,
+            checkout,
             workdir,
             cluster: String::new(),
             maintenance: Value::Null,
@@ -44,7 +54,7 @@ impl Operator {
             "Restore" => "kubernetes/backup.md",
             _ => "kubernetes/maintenance.md",
         };
-        for line in commands(page, heading) {
+        for line in commands(self.checkout.deploy(page), heading) {
             let line = line
                 .replace(" CLUSTER", &format!(" {}", self.cluster))
                 .replace("=CLUSTER", &format!("={}", self.cluster));
@@ -63,7 +73,8 @@ impl Operator {
             return String::new();
         }
         let Some(arguments) = line.strip_prefix("kubectl ") else {
-            return shell(self.workdir.path(), line);
+            let bin = self.checkout.program().parent().unwrap().display();
+            return shell(self.workdir.path(), &format!("PATH='{bin}':$PATH; {line}"));
         };
         let words = shell(self.workdir.path(), &format!("printf '%s\\n' {arguments}"));
         match words.lines().collect::<Vec<_>>()[..] {
@@ -77,7 +88,7 @@ impl Operator {
                 fs::remove_dir_all(self.set.storage(name)).unwrap()
             }
             ["apply", "-k", dir] => {
-                let dir = repository().join(dir);
+                let dir = self.checkout.root().join(dir);
                 let kustomization = yaml(&dir.join("kustomization.yaml"));
                 assert!(items(&kustomization["resources"]).any(|it| it == "statefulset.yaml"));
                 self.set.manifest = yaml(&dir.join("statefulset.yaml"));
@@ -110,8 +121,15 @@ impl Operator {
         String::new()
     }
 
+    /// Runs a command beside `kubectl port-forward emnetchain-1`. A forwarded connection begins on
+    /// the pod's loopback interface.
+    pub(crate) fn run_forwarded(&mut self, line: &str) -> String {
+        let in_pod = self.set.net.host(1).wrapper().join(" ");
+        self.run(&format!(r#"{in_pod} env -C "$PWD" {line}"#))
+    }
+
     fn apply(&mut self, file: &str) {
-        for object in yaml_documents(&repository().join(file)) {
+        for object in yaml_documents(&self.checkout.root().join(file)) {
             match text(&object["kind"]) {
                 "Pod" => self.maintenance = object,
                 "Service" => self.services.push(object),

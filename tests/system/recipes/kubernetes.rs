@@ -72,12 +72,10 @@ fn a_lost_volume_is_replaced_and_routine_procedures_work() {
 fn a_backup_through_a_forwarded_port_needs_the_token_of_the_install() {
     let mut operator = install();
     expect_ids(&mut operator, &[1, 2, 3]);
-    // A forwarded connection begins on the pod's loopback interface.
-    let in_pod = operator.set.net.host(1).wrapper().join(" ") + r#" env -C "$PWD""#;
-    let refusal = operator.run(&format!("! {in_pod} EMNetChain backup chain.backup 2>&1"));
+    let refusal = operator.run_forwarded("sh -c '! EMNetChain backup chain.backup 2>&1'");
     assert!(refusal.contains("pass --admin-token-file"), "{refusal}");
     let [backup] = commands("kubernetes/backup.md", "Back up").try_into().unwrap();
-    assert!(operator.run(&format!("{in_pod} {backup}")).contains("2 clients"));
+    assert!(operator.run_forwarded(&backup).contains("2 clients"));
 }
 
 #[test]

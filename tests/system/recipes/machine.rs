@@ -1,6 +1,7 @@
 //! A Debian 13 machine on a host of the test network, with systemd, Docker and nginx.
 
 use std::{
+    collections::BTreeSet,
     env, fs,
     path::{Path, PathBuf},
     process::Command,
@@ -11,8 +12,9 @@ use std::{
 use tempfile::TempDir;
 
 use super::{
+    checkout::Checkout,
     files::repository,
-    process::{PROGRAM, Terminal, succeed},
+    process::{Terminal, succeed},
 };
 use crate::support::{Finish as _, eventually, net::Host, privileged::require};
 
@@ -52,8 +54,10 @@ fn installed(name: &str) -> PathBuf {
     path
 }
 
-/// Commands run in `/src`, which looks like a checkout after `cargo build --release`.
+/// Commands run in a folder that looks like a checkout after `cargo build --release`.
 pub(crate) struct Machine {
+    /// The checkout in which commands run. That of the last release must be chosen at the boot.
+    pub(crate) checkout: Checkout,
     running: Option<(Terminal, Cgroup)>,
     network: [String; 4],
     disk: TempDir,
@@ -61,9 +65,13 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub(crate) fn boot(host: &Host) -> Self {
+        Self::boot_in(host, Checkout::Current)
+    }
+
+    pub(crate) fn boot_in(host: &Host, checkout: Checkout) -> Self {
         require(&["bwrap", "findmnt", "prometheus"]);
         let disk = TempDir::with_prefix("emnetchain-test-").unwrap();
-        let mut machine = Self { running: None, network: host.wrapper(), disk };
+        let mut machine = Self { checkout, running: None, network: host.wrapper(), disk };
         machine.power_on();
         machine
     }
@@ -74,14 +82,16 @@ impl Machine {
         boot.args(&self.network[1..]).args(["unshare", "--mount", "sh"]);
         boot.arg(repository().join("tests/system/recipes/boot.sh"));
         boot.arg(&cgroup.0).arg(installed("machine")).arg(self.disk.path());
-        for entry in fs::read_dir(repository()).unwrap().map(Result::unwrap) {
-            if entry.file_name() != "target" {
-                boot.arg("--ro-bind")
-                    .arg(entry.path())
-                    .arg(Path::new("/src").join(entry.file_name()));
+        for checkout in BTreeSet::from([Checkout::Current, self.checkout]) {
+            let inside = Path::new(checkout.mount_point());
+            for entry in fs::read_dir(checkout.root()).unwrap().map(Result::unwrap) {
+                if entry.file_name() != "target" {
+                    boot.arg("--ro-bind").arg(entry.path()).arg(inside.join(entry.file_name()));
+                }
             }
+            let built = inside.join("target/release/EMNetChain");
+            boot.arg("--ro-bind").arg(checkout.program()).arg(built);
         }
-        boot.args(["--ro-bind", PROGRAM, "/src/target/release/EMNetChain"]);
         boot.args(["--ro-bind", "/usr/bin/prometheus", "/opt/prometheus"]);
         boot.arg("--ro-bind").arg(installed("base-image")).arg("/opt/base-image");
         let sandbox = Terminal::spawn(&mut boot);
@@ -117,8 +127,9 @@ impl Machine {
     pub(crate) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--all", "--root", "--target", &self.init_pid(), "bash", "-ec"]);
-        command.arg(format!("cd /src; {script}")).env_clear().env("HOME", "/root");
-        command.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/src/target/release");
+        let folder = self.checkout.mount_point();
+        command.arg(format!("cd {folder}; {script}")).env_clear().env("HOME", "/root");
+        command.env("PATH", format!("/usr/local/bin:/usr/sbin:/usr/bin:{folder}/target/release"));
         command
     }
 
@@ -142,6 +153,6 @@ impl Machine {
 
     /// Makes the images that Docker would pull; the test network has no uplink.
     pub(crate) fn make_base_images(&self) {
-        self.run("bash tests/system/recipes/base-images.sh");
+        self.run("bash /src/tests/system/recipes/base-images.sh");
     }
 }

@@ -3,6 +3,7 @@
 //! systemd, Docker and Compose really run, on the machines of [`machine`]. Kubernetes is simulated:
 //! the tests interpret the manifests, and run the pods as chroots in the test network.
 
+mod checkout;
 mod compose;
 mod container;
 mod docker;
@@ -18,3 +19,4 @@ mod room;
 mod single_server;
 mod supervision;
 mod systemd;
+mod upgrade;

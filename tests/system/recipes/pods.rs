@@ -36,17 +36,17 @@ pub(crate) struct StatefulSet {
     pub(crate) manifest: Value,
     pub(crate) pods: BTreeMap<u8, Pod>,
     pub(crate) net: Net,
-    image: Image,
+    images: Vec<Image>,
     storage: TempDir,
 }
 
 impl StatefulSet {
-    pub(crate) fn new() -> Self {
-        let (image, mut net, storage) = (Image::build(), Net::new(), TempDir::new().unwrap());
+    pub(crate) fn new(images: Vec<Image>) -> Self {
+        let (mut net, storage) = (Net::new(), TempDir::new().unwrap());
         for site in 1..=PODS_MAX {
             net.add(site, Access::Server);
         }
-        Self { manifest: Value::Null, pods: BTreeMap::new(), net, image, storage }
+        Self { manifest: Value::Null, pods: BTreeMap::new(), net, images, storage }
     }
 
     /// Returns the directory of a volume claim, a secret or a ConfigMap.
@@ -107,7 +107,8 @@ impl StatefulSet {
 
     fn create(&self, ordinal: u8) -> Container {
         let spec = self.pod_spec();
-        let mut container = Container::new(&self.image, self.net.host(ordinal), &self.hosts_file());
+        let image = self.images.iter().find(|it| spec["containers"][0]["image"] == it.tag).unwrap();
+        let mut container = Container::new(image, self.net.host(ordinal), &self.hosts_file());
         container.config.user = user(spec);
         let env = &mut container.config.env;
         if spec["enableServiceLinks"] != false {

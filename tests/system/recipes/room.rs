@@ -1,17 +1,15 @@
-//! A stored chain with two members, which must outlast the restarts of a recipe.
+//! A stored room with two members and a state, which must outlast the restarts of a recipe.
 
 use serde_json::Value;
 
-use super::{
-    files::items,
-    machine::Machine,
-    process::{PROGRAM, Terminal},
-};
+use super::{files::items, machine::Machine, process::Terminal};
 use crate::support::{eventually_eq, net::Host};
 
 /// The program, where it can read the admin token: on the machine, or else in a container.
 const ADMIN: &str = "$([ -d /var/lib/emnetchain ] ||
-    echo docker exec $(docker ps -q --filter name=emnetchain | head -n 1)) EMNetChain";
+    echo docker exec -i $(docker ps -q --filter name=emnetchain | head -n 1)) EMNetChain";
+
+const STATE: &str = "the score";
 
 pub(crate) struct Room {
     nodes: [Terminal; 2],
@@ -21,14 +19,15 @@ pub(crate) struct Room {
 impl Room {
     pub(crate) fn open(server: &Machine, clients: &Host, service: &str) -> Self {
         server.wait_for(&format!("{ADMIN} chain create kept --max 7"));
-        let url = format!("{service}/kept");
-        let nodes = ["ada", "bob"].map(|name| Terminal::node(clients.command(PROGRAM), &url, name));
+        server.run(&format!("printf '{STATE}' | {ADMIN} chain set-state kept -"));
+        let (url, program) = (format!("{service}/kept"), server.checkout.program());
+        let nodes = ["ada", "bob"].map(|name| Terminal::node(clients.command(program), &url, name));
         nodes[0].wait_for_link("bob");
         eventually_eq("the number of members", || member_ids(server).len(), 2);
         Self { nodes, ids: member_ids(server) }
     }
 
-    /// Waits until the service has the chain's join policy, and both nodes under their old ids.
+    /// Waits until the service has the room's join policy, its state, and both nodes under their old ids.
     pub(crate) fn expect_intact(&self, server: &Machine) {
         // A change needs a quorum, and is refused for a chain that was never created.
         server.wait_for(&format!("{ADMIN} chain change kept --max 7"));
@@ -38,6 +37,7 @@ impl Room {
             eventually_eq("the node's connection", is_connected, true);
         }
         eventually_eq("the members", || member_ids(server), &self.ids[..]);
+        assert_eq!(server.run(&format!("{ADMIN} chain state kept")), STATE);
     }
 }
 

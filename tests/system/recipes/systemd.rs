@@ -18,16 +18,16 @@ use crate::support::{
     net::{Access, Net},
 };
 
-const MEMBERS: &str = "1=host1.test:7000,2=host2.test:7000,3=host3.test:7000";
+pub(crate) const MEMBERS: &str = "1=host1.test:7000,2=host2.test:7000,3=host3.test:7000";
 
 impl Machine {
-    fn wait_for_status(&self, text: &str) {
+    pub(crate) fn wait_for_status(&self, text: &str) {
         self.wait_for(&format!("systemctl show -P StatusText emnetchain | grep '{text}'"));
     }
 
     /// Follows the manual, with the cluster's settings before the first start.
-    fn install_member(&self, id: u8, certs: &Path) {
-        let mut steps = commands("systemd.md", "Install");
+    pub(crate) fn install_member(&self, id: u8, certs: &Path) {
+        let mut steps = commands(self.checkout.deploy("systemd.md"), "Install");
         let start = steps.pop().unwrap();
         self.run(&steps.join("\n"));
         shell(certs, &format!("cp ca.pem node-{id}.* '{}'", self.home().display()));
