@@ -1,6 +1,6 @@
 # A minimal image that runs one instance as a non-root user. It has no shell or package manager.
 #
-#     docker build -f deploy/docker/Dockerfile -t emnetchain -t emnetchain:0.8.0-dev .
+#     docker build -f deploy/docker/Dockerfile -t emnetchain -t emnetchain:0.8.0 .
 #
 # Add `--build-arg FEATURES=otlp` to let the instance export traces, or
 # `--build-arg PROFILE=release` for a faster build.

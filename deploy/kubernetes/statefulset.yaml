@@ -47,7 +47,7 @@ spec:
                 matchLabels: {app.kubernetes.io/name: emnetchain}
       containers:
         - name: emnetchain
-          image: emnetchain:0.8.0-dev
+          image: emnetchain:0.8.0
           # With this policy, `kubectl describe pod` shows why the instance has exited.
           terminationMessagePolicy: FallbackToLogsOnError
           env:
