@@ -37,6 +37,8 @@ fn a_page_a_python_program_and_the_c_game_call_each_other() {
 
     let browser = Browser::start(host);
     let tab = browser.open(&format!("{SITE}/test/"));
+    // The test page has `join` as a global.
+    let script = script.strip_prefix(r#"import { join } from "emnetchain";"#).unwrap();
     tab.run(&format!("void (async () => {{ {script} }})()"));
     tab.expect_log(&format!("{game_id} replies ada"));
     tab.expect_log("replies HELLO");

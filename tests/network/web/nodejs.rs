@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     links::node::Node,
+    manual::{blocks, page},
     support::{net::Host, privileged::require, python::run_build_command},
 };
 
@@ -46,6 +47,21 @@ fn a_bot_keeps_its_identity_in_a_file_and_its_process_exits() {
     refused.expect("it holds something else");
     assert!(!refused.close().success());
     assert_eq!(fs::read_to_string(file).unwrap(), "notes");
+}
+
+#[test]
+#[ignore = "needs root, nft, dnsmasq, npm, clang"]
+fn the_readmes_quick_match_fills_a_room_and_opens_the_next() {
+    let (project, desk) = (Project::new(""), Desk::new(""));
+    let [program] = blocks(&page("README.md"), "js");
+    project.write("duel.js", &program);
+    let players = [(); 3].map(|()| {
+        let player = project.start(desk.net.host(1), "node duel.js");
+        player.expect("duel~2~");
+        player
+    });
+    let [first, second, third] = players.each_ref().map(|player| player.output());
+    assert!(first == second && first != third, "{first}{second}{third}");
 }
 
 /// Simulates a WebAssembly panic: a malformed message also throws an uncaught error in the worker.

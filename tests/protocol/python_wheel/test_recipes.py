@@ -27,6 +27,17 @@ class Calls(WheelCase):
             self.assertRegex(await read_line(program.stdout), r"^n\d+ replies b'HELLO'$")
 
 
+class RoomState(WheelCase):
+    async def test_the_next_host_begins_the_next_round(self):
+        [source], url = blocks("room-state.md", "python"), await self.service()
+        source = source.replace("emnet://127.0.0.1", url.partition("?")[0])
+        for number in (1, 2):
+            host = await self.script(source)
+            self.assertEqual(await read_line(host.stdout), f"round {number}\n")
+            host.send_signal(signal.SIGINT)
+            await bounded(host.wait())
+
+
 class Matchmaking(WheelCase):
     async def asyncSetUp(self):
         await super().asyncSetUp()
