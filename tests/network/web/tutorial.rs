@@ -97,6 +97,7 @@ pub(crate) fn follow_after_install(host: &Host, dir: &Path) {
     for tab in [tab, newcomer] {
         tab.ask("close", ());
     }
+    bot.expect_times("Left(", 2);
     for terminal in [&mut bot, &mut site] {
         terminal.signal("INT");
         terminal.close();
