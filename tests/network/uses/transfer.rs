@@ -197,7 +197,7 @@ fn a_receiver_that_was_paused_gets_only_what_it_lacks() {
 fn a_receiver_that_joins_while_the_sender_has_a_backlog_gets_the_file() {
     let lab = Lab::new(3);
     let line = Bottleneck { bits_per_second: 8 * MB, queue: Duration::from_millis(50), loss: 0.0 };
-    lab.net.throttle(lab.sites[0], line);
+    lab.net.throttle_uplink(lab.sites[0], line);
     // The file is small enough for the sender's node to queue all of it at once.
     let (file, early) = (lab.random_file(4 * MB), lab.receiver("files", 1));
     let mut sender = lab.sender("files", &file, 1, "5min");

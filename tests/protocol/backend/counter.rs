@@ -94,7 +94,8 @@ fn each_success_counts_once_through_kills() {
         let (data, arguments) = (cluster.data_dir(id), cluster.arguments(id));
         cluster.put(id, Service::try_start_at(addresses, &wrapper, &data, arguments).unwrap());
     };
-    let mut cluster = Cluster::new(&["--access-keys-file", &keys_file(dir.path())]);
+    let keys = keys_file(dir.path());
+    let mut cluster = Cluster::new(&["--access-keys-file", &keys, "--access-tokens", "optional"]);
     cluster.ids().for_each(|id| start(&mut cluster, id));
     let leader = cluster.leader();
     assert_eq!(call(cluster.at(leader), "/state", &write_of(&json!(0), &[0; 5])).0, 200);

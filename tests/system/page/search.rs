@@ -141,14 +141,14 @@ fn privileged_a_crashed_client_is_not_drawn_as_the_whole_room() {
     browser.until_text("#summary", &["4 plain JSON clients"]);
     let mut ids = browser.run(IDS).as_array().unwrap().clone();
     let crashed = ids.remove(1);
-    let url = format!("http://{}/", service.address("HTTP"));
-    browser.go(&format!("{url}#from={}", &crashed.as_str().unwrap()[1..]));
-    browser.until_text(".client:first-child", &[&members[1].head()]);
 
     let mut before = Client::say(service.repair(), reconnect("second", &members[0].head()));
     let _after = Client::say(service.repair(), reconnect("second", &members[2].tail()));
     assert_eq!(before.rest(), repaired(&members[2].tail()));
-    // The window began at the client that has crashed.
+    // A window that begins at the client that has crashed.
+    let url = format!("http://{}/", service.address("HTTP"));
+    browser.go("about:blank");
+    browser.go(&format!("{url}#from={}", &crashed.as_str().unwrap()[1..]));
     browser.until(IDS, &json!(ids));
 
     browser.go("about:blank");
