@@ -18,8 +18,8 @@ use crate::{
 };
 
 /// The fixtures of the releases after 0.2.0.
-const RELEASES: [&str; 7] =
-    ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417", "f93c3b4c"];
+const RELEASES: [&str; 8] =
+    ["rules-2", "3048b80", "10899cb2", "3bbe2eea", "7979b5a4", "e9024417", "f93c3b4c", "v0.8.0"];
 
 pub(crate) fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
@@ -56,6 +56,9 @@ fn the_backups_of_all_releases_are_restored() {
         let clients = restored_clients(Current, &backup);
         assert!(clients > 0.0, "{backup:?}");
         assert_eq!(clients, restored_clients(Released, &backup), "{backup:?}");
+        if is_baseline(release) {
+            break; // it cannot read what later releases wrote
+        }
     }
 }
 
@@ -83,9 +86,13 @@ fn assert_serves(service: &Service) {
     bob.expect("ada: hello");
 }
 
+fn is_baseline(fixture: &str) -> bool {
+    fixture.starts_with("f93c3b4c")
+}
+
 /// Only the data of the baseline keeps its rules, so that an operator may still roll back.
 fn rules_for(fixture: &str) -> u32 {
-    if fixture.starts_with("f93c3b4c") { Released } else { Current }.rules()
+    if is_baseline(fixture) { Released } else { Current }.rules()
 }
 
 #[test]
@@ -166,6 +173,20 @@ fn the_data_directory_of_e9024417_keeps_a_grace_a_replaced_node_and_a_receipt() 
 #[test]
 fn the_data_directory_of_f93c3b4c_keeps_a_grace_a_replaced_node_and_a_receipt() {
     assert_keeps_a_grace_a_replaced_node_and_a_receipt("f93c3b4c");
+}
+
+#[test]
+fn the_data_directory_of_0_8_0_keeps_a_grace_a_replaced_node_and_a_receipt() {
+    assert_keeps_a_grace_a_replaced_node_and_a_receipt("v0.8.0");
+}
+
+#[test]
+fn the_data_directory_of_0_8_0_keeps_a_lasting_state_and_a_ban() {
+    let dir = copy_of("v0.8.0");
+    let service = Current.serve(&dir.path().join("data"), Vec::new());
+    service.wait_ready();
+    assert_eq!(read_status(&service, "/api/v1/room/state?chain=lasting")["data"], "dGhlIHNjb3Jl");
+    assert_eq!(read_status(&service, "/api/v1/room?chain=lasting")["banned"][0]["user"], "mallory");
 }
 
 /// The fixture has a full game of two seats, and a game with a free seat.

@@ -76,6 +76,24 @@ async fn a_backup_of_version_0_2_0_is_restored_as_a_new_history() {
 }
 
 #[tokio::test]
+async fn a_backup_of_version_0_8_0_keeps_a_farewell_and_both_chains_of_a_room() {
+    let room = tempfile::tempdir().unwrap();
+    let (backup, new) = (of_0_2("../v0.8.0/chain.backup"), room.path().join("data"));
+    storage::restore(&backup, &new, NEW_NODE, Member::at("here:1")).unwrap();
+    let records = open(&new, NEW_NODE).view.read(Clone::clone).dataset().records.clone();
+    let (mut farewells, mut kinds) = (0, BTreeSet::new());
+    for (_, record) in records.iter() {
+        farewells += usize::from(matches!(record, Record::Farewells(_)));
+        if let Record::Client(client) = record
+            && client.chain.0.is_empty()
+        {
+            kinds.insert(client.kind);
+        }
+    }
+    assert_eq!((farewells, kinds.len()), (1, 2));
+}
+
+#[tokio::test]
 async fn a_directory_of_version_0_2_0_is_checked_and_backed_up_and_left_alone() {
     let (dir, room) = (copy_of(&of_0_2("data")), tempfile::tempdir().unwrap());
     let before = backup::contents(dir.path());
