@@ -111,7 +111,7 @@ fn a_stateful_set_upgrades() {
         expect_newest_rules(|| operator.run(&format!("{program} cluster status --json")));
         // This fails for a room that was never created.
         operator.run(&format!("{program} room change kept --max 7"));
-        assert_eq!(operator.run(&format!("{program} room state kept")), "the score");
+        assert_eq!(operator.run(&format!("{program} room state kept")), "the score\n");
     }
     eventually_eq("the members", || member_ids(&mut operator), &ids[..]);
 }
