@@ -186,7 +186,7 @@ fn the_data_directory_of_0_8_0_keeps_a_lasting_state_and_a_ban() {
     let service = Current.serve(&dir.path().join("data"), Vec::new());
     service.wait_ready();
     assert_eq!(read_status(&service, "/api/v1/room/state?chain=lasting")["data"], "dGhlIHNjb3Jl");
-    assert_eq!(read_status(&service, "/api/v1/room?chain=lasting")["banned"][0]["user"], "mallory");
+    assert_eq!(read_status(&service, "/api/v1/room?chain=lasting")["bans"][0]["user"], "mallory");
 }
 
 /// The fixture has a full game of two seats, and a game with a free seat.
