@@ -27,7 +27,7 @@ impl Room {
         Self { nodes, ids: member_ids(server) }
     }
 
-    /// Waits until the service has the room's join policy, its state, and both nodes under their old ids.
+    /// Waits until the service has the room's join policy and state, and both nodes' old ids.
     pub(crate) fn expect_intact(&self, server: &Machine) {
         // A change needs a quorum, and is refused for a chain that was never created.
         server.wait_for(&format!("{ADMIN} chain change kept --max 7"));
