@@ -187,6 +187,14 @@ fn the_demo_lays_out_right_to_left_text_and_leaves_a_reader_in_place() {
         }
     }
 
+    // A keyboard closes and opens again between two messages.
+    for size in [[PHONE_SCREEN[0], 900], PHONE_SCREEN] {
+        ada.ask("resize", json!(size));
+        ada.run("new Promise((done) => requestAnimationFrame(() => setTimeout(done)))");
+    }
+    say("still following");
+    assert_eq!(ada.run(IS_AT_END), true);
+
     ada.run(&format!("{LIST}.scrollTop = 50"));
     say("unread");
     assert_eq!(ada.run(&format!("{LIST}.scrollTop")), 50);

@@ -41,11 +41,15 @@ function scrollToEnd() {
   followedTop = chat.scrollTop;
 }
 
+/** A phone's keyboard can hide the end although the reader has not scrolled. */
+const followsEnd = () => chat.scrollTop + 2 >= Math.min(followedTop, chat.scrollHeight - chat.clientHeight);
+
+// A list that grows scrolls back, which would later look as if the reader had scrolled up.
+new ResizeObserver(() => followsEnd() && scrollToEnd()).observe(chat);
+
 /** @param {HTMLElement[]} parts */
 function addLine(...parts) {
-  const endTop = chat.scrollHeight - chat.clientHeight;
-  // A phone's keyboard can hide the end although the reader has not scrolled.
-  const isFollowing = chat.scrollTop + 2 >= Math.min(followedTop, endTop);
+  const isFollowing = followsEnd();
   const line = chat.appendChild(item(...parts));
   if (chat.childElementCount > CHAT_LINES_MAX) chat.firstElementChild?.remove();
   if (isFollowing) scrollToEnd();
