@@ -61,14 +61,15 @@ fn five_pages_end_equal_and_their_document_outlasts_a_restart_of_everything() {
     let keeper = project.start(hosted.net.host(12), &keep);
     keeper.expect("editor is kept");
     let site = project.path().join("dist");
-    let browsers = [10, 11].map(|it| Browser::serving(hosted.net.host(it), &site));
+    let browsers = [10, 11, 12].map(|it| Browser::serving(hosted.net.host(it), &site));
     let open = |browser: usize| {
         let tab = browsers[browser].open(&format!("{SITE}/?url={service}"));
         tab.expect(&format!("{TEXT}.length > 300000"));
         tab
     };
 
-    let mut tabs = Vec::from_iter((0..4).map(|_| open(0)));
+    // The tab that freezes has a browser of its own, because Firefox freezes only as a whole.
+    let mut tabs = Vec::from([0, 0, 2, 0].map(open));
     tabs.iter().zip(["a", "b", "c", "d"]).for_each(|(tab, word)| write(tab, word));
     let before = hosted.net.traffic(11).received;
     tabs.push(open(1));
