@@ -313,9 +313,9 @@ settings! {
         @live web_origins: Vec<WebOrigin> = Default("loopback");
         /// WebSocket URLs at which web pages reach the instances, one for each instance and at
         /// most 8, such as `wss://host1.example:8081`. Pages need the list to fail over, and to
-        /// reach the same relay as their neighbour. `auto` derives it from client_servers. Set
-        /// it if you use TLS, because the URLs must match the names in the certificate, and
-        /// behind a proxy. Give all instances the same list.
+        /// reach the same relay as their neighbour. `auto` derives it from client_servers, and
+        /// with TLS uses the host names of the raft addresses. Set it behind a proxy, and if
+        /// the certificate has other names. Give all instances the same list.
         @live web_urls: Vec<WebSocketUrl> = Default("auto");
         /// Addresses or networks of the HTTP proxies in front of the chain port, such as
         /// `127.0.0.1,10.0.0.0/8`. The instance takes a page's address from their

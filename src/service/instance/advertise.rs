@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use tokio::{sync::watch, time::sleep};
 
 use crate::{
+    base::host_port,
     cluster::{Cluster, identity::handshaker::Handshaker, rpc::transport::Transport},
     config::Config,
     net::directory::{ClientAddrs, Directory, port_for},
@@ -51,15 +52,16 @@ impl Advertiser {
         loop {
             let members = roster.borrow_and_update().clone();
             let mut known = learned.borrow_and_update().clone();
+            let own = members.get(&self.handshaker.me()).map(|member| member.raft_addr.clone());
             let others: Vec<_> = members
                 .into_iter()
                 .filter_map(|(id, member)| Some((member.raft_addr, known.remove(&id)?)))
                 .collect();
             // A slow resolver must not hold back what is known without it.
-            self.publish(&others, &hosts);
+            self.publish(own.as_deref(), &others, &hosts);
             hosts.retain(|name, _| others.iter().any(|(raft_addr, _)| raft_addr == name));
             hosts.extend(self.resolve(&others).await);
-            self.publish(&others, &hosts);
+            self.publish(own.as_deref(), &others, &hosts);
             tokio::select! {
                 Ok(()) = roster.changed() => {}
                 Ok(()) = learned.changed() => {}
@@ -86,7 +88,14 @@ impl Advertiser {
         join_all(lookups).await.into_iter().flatten().collect()
     }
 
-    fn publish(&self, others: &[(String, ClientAddrs)], hosts: &BTreeMap<String, Vec<IpAddr>>) {
+    fn publish(
+        &self,
+        own_raft_addr: Option<&str>,
+        others: &[(String, ClientAddrs)],
+        hosts: &BTreeMap<String, Vec<IpAddr>>,
+    ) {
+        let raft_addrs = others.iter().map(|(name, _)| Some(name.as_str())).chain([own_raft_addr]);
+        let host_names: Option<_> = raft_addrs.map(|address| host_name(address?)).collect();
         let config = self.config.borrow();
         let enabled = |mut addrs: ClientAddrs| {
             addrs.chains.retain(|_| config.client_servers.0.is_none());
@@ -98,12 +107,19 @@ impl Advertiser {
         });
         let own = enabled(self.own.clone());
         let public_reflectors = public_reflectors(&self.relay.borrow(), &own.reflectors);
-        let new = Directory { own, public_reflectors, others: others.collect() };
+        let host_names = host_names.unwrap_or_default();
+        let new = Directory { own, public_reflectors, others: others.collect(), host_names };
         // A change wakes every session.
         if *self.directory.borrow() != new {
             self.directory.send_replace(new);
         }
     }
+}
+
+/// Returns the host of a raft address, unless that is an IP address.
+fn host_name(raft_addr: &str) -> Option<String> {
+    let (host, _) = host_port::split(raft_addr)?;
+    raft_addr.parse::<SocketAddr>().is_err().then(|| host.to_owned())
 }
 
 /// Returns the configured UDP addresses of the built-in relay, which shares its sockets with STUN.

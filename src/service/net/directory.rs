@@ -69,6 +69,9 @@ pub(crate) struct Directory {
     pub(crate) public_reflectors: Vec<SocketAddr>,
     /// The other members', without wildcards.
     pub(crate) others: Vec<ClientAddrs>,
+    /// The host names in the raft addresses of `others`, and then in this instance's. It is empty
+    /// if some member has an IP address there.
+    pub(crate) host_names: Vec<String>,
 }
 
 /// The two ends of a client's connection.
@@ -89,6 +92,23 @@ impl Directory {
         let all = self.others.iter().chain([&own]).flat_map(|instance| &instance.chains);
         let usable = all.filter(|(address, name)| name == chain && route.reaches(address));
         route.list(usable.map(|(address, _)| address))
+    }
+
+    /// Returns the same servers for a page with TLS. A browser checks the certificate against the
+    /// host in the URL, and certificates rarely have IP addresses.
+    pub(crate) fn servers_by_name(&self, route: Route, chain: &ChainName) -> Vec<String> {
+        let Some(own_name) = self.host_names.last() else { return self.servers(route, chain) };
+        let others = self.others.iter().zip(&self.host_names).flat_map(|(instance, host)| {
+            instance.chains.iter().filter(|it| route.reaches(&it.0)).map(move |it| (host, it))
+        });
+        // Behind a 1:1 NAT this instance knows only its private address. If the other names are
+        // useful to the page, so is its own.
+        let is_useful = others.clone().next().is_some();
+        let own = self.own.chains.iter().filter(|_| is_useful).map(|it| (own_name, it));
+        let usable = others.chain(own).filter(|(_, (_, name))| name == chain);
+        let servers = usable.map(|(host, (address, _))| format!("{host}:{}", address.port()));
+        let mut seen = BTreeSet::new();
+        servers.filter(|server| seen.insert(server.clone())).take(ADVERTISED_MAX).collect()
     }
 
     /// Returns the STUN servers for a client, this instance's first.
@@ -169,11 +189,27 @@ mod tests {
     }
 
     #[test]
+    fn a_page_with_tls_gets_host_names_unless_they_are_private_or_unknown() {
+        let servers = |other, host_names: &[&str]| {
+            let directory = Directory {
+                own: instance(&[("[::]:2", "red"), ("[::1]:3", ""), ("0.0.0.0:3", "")], "[::]:4"),
+                others: vec![instance(&[(other, "")], other)],
+                host_names: host_names.iter().map(ToString::to_string).collect(),
+                ..Directory::default()
+            };
+            directory.servers_by_name(route("192.0.2.9", "10.0.0.1"), &chain(""))
+        };
+        assert_eq!(servers("192.0.2.2:1", &["b.test", "a.test"]), ["b.test:1", "a.test:3"]);
+        assert_eq!(servers("10.0.0.2:1", &["b.test", "a.test"]), [""; 0]);
+        assert_eq!(servers("192.0.2.2:1", &[]), ["192.0.2.2:1"]);
+    }
+
+    #[test]
     fn a_public_stun_address_comes_first_and_once() {
         let reflectors = |public: &str, local| {
             let public_reflectors = vec![public.parse().unwrap()];
             let own = instance(&[], "0.0.0.0:3478");
-            let directory = Directory { own, public_reflectors, others: Vec::new() };
+            let directory = Directory { own, public_reflectors, ..Directory::default() };
             directory.reflectors(route("192.0.2.9", local))
         };
         assert_eq!(reflectors("192.0.2.1:30478", "10.0.0.1"), ["192.0.2.1:30478"]);

@@ -69,9 +69,7 @@ fn first_messages_at_one_distant_instance() {
 #[ignore = "needs root, nft, dnsmasq, chromium, npm, clang, the git history"]
 fn first_messages_and_a_repair_at_three_instances_with_tls() {
     let clients = Clients::build();
-    // As the manual demands for pages with TLS: the certificate has no IP address.
-    let urls = &["--web-urls=wss://host1.test:8081,wss://host2.test:8081,wss://host3.test:8081"];
-    let hosted = Hosted::with(40, urls);
+    let hosted = Hosted::with(40, &[]);
     let ca = hosted.enable_tls();
     let world = World::new(hosted, clients, Some(ca), Duration::from_millis(40));
     world.print_exchanges();

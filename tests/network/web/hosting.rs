@@ -66,7 +66,7 @@ fn configure(hosted: &Hosted, settings: &str) {
     for id in INSTANCES {
         let file = "/etc/emnetchain/emnetchain.toml";
         hosted.run(id, &format!("sed -i /^web_/d {file}; cat >> {file} <<END\n{settings}END"));
-        let reloads = || hosted.at(id, |instance| instance.log().matches("web_urls").count());
+        let reloads = || hosted.at(id, |instance| instance.log().matches("was reloaded").count());
         let before = reloads();
         hosted.signal(id, "HUP");
         eventually("it has the settings", || (reloads() > before).then_some(()));

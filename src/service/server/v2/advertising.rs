@@ -48,6 +48,9 @@ impl Session {
             _ if stream.is_proxied() || (stream.is_websocket() && !web.urls.is_empty()) => {
                 web.urls.iter().map(ToString::to_string).collect()
             }
+            [] if stream.is_websocket() && self.connection.stream().is_tls() => {
+                directory.servers_by_name(route, &self.server.chain)
+            }
             [] => directory.servers(route, &self.server.chain),
             configured => configured.to_vec(),
         };
