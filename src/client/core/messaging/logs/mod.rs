@@ -243,6 +243,7 @@ impl ChainLogs {
                 self.store.reset_side(part, modes[part]);
             }
         }
+        self.sender.handle_new_modes(&self.view());
         self.receiver.handle_new_neighbour();
         // A flush waits for a returning member only until the sender's 30 s acknowledgement timeout
         // expires. Restart that timeout, so that the new neighbour has time to catch up from the

@@ -117,3 +117,12 @@ fn a_program_that_has_stopped_reading_loses_nothing_while_it_ends() {
         0.28 b trip 0.15; 0.28 b start; 1.72 b deaf 10.56; 2.99 b send b 20; 3.17 b detach",
     ));
 }
+
+/// The long message is kept for `b`, and is still entering the log when `c` starts.
+#[test]
+#[ignore = "slow"]
+fn a_message_that_was_kept_for_a_newcomer_makes_no_later_broadcast_seem_younger() {
+    expect_kept(&Script::parse(
+        "0 a start; 0.2 a send all 10000000; 0.5 b start; 0.6 b deaf 6; 2 a send all 20; 5 c start",
+    ));
+}

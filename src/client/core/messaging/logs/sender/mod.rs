@@ -68,10 +68,10 @@ impl WaitingMessage {
         self.bytes.len() + ENTRY_OVERHEAD_BYTES
     }
 
-    /// Returns the date with which the message would reach a neighbour now.
-    fn date(&self, now: LocalTime) -> LocalTime {
-        let is_fresh = now < self.since + LINK_DELIVERY_TIMEOUT;
-        self.copied_with.unwrap_or(if self.is_for_newcomer && is_fresh { now } else { self.since })
+    /// Returns the message's date if the node's wait for a neighbour ends at `met_at`.
+    fn date(&self, met_at: LocalTime) -> LocalTime {
+        let is_kept = self.is_for_newcomer && met_at < self.since + LINK_DELIVERY_TIMEOUT;
+        self.copied_with.unwrap_or(if is_kept { met_at.max(self.since) } else { self.since })
     }
 }
 
@@ -96,9 +96,18 @@ pub(super) struct LogSender {
     /// Since when the node has had no neighbour and has expected none. `None` while it has a
     /// neighbour or is waiting for one.
     alone_since: Option<LocalTime>,
+    /// Since when the node has had a neighbour without a break. A message that was kept for that
+    /// neighbour gets this date, however long flow control then holds it back. With a later date,
+    /// it and all later broadcasts would reach members that have started since.
+    met_at: Option<LocalTime>,
 }
 
 impl LogSender {
+    /// Notes whether the node has a neighbour, after its links have changed.
+    pub(super) fn handle_new_modes(&mut self, view: &NodeView) {
+        self.met_at = view.has_neighbour().then(|| self.met_at.unwrap_or(view.now));
+    }
+
     /// Returns whether the queue accepts another message. A node that is alone never blocks its
     /// application; its oldest messages leave the queue instead.
     pub(super) fn has_capacity(&self) -> bool {
@@ -132,7 +141,8 @@ impl LogSender {
         let queued = self.queue.get(index as usize).filter(|it| it.bytes.len() <= longest)?;
         let WaitingMessage { to, kind, ref bytes, .. } = *queued;
         let (length, bytes) = (bytes.len(), bytes[..].into());
-        Some((queued.date(now), MessageChunk { to, kind, length, bytes, ..Default::default() }))
+        let date = queued.date(self.met_at.unwrap_or(now));
+        Some((date, MessageChunk { to, kind, length, bytes, ..Default::default() }))
     }
 
     /// Notes that the first `count` messages may have reached a member in parcels.
@@ -140,7 +150,7 @@ impl LogSender {
         self.copied_until = self.copied_until.max(count);
         let queued = count.saturating_sub(store.own().end.message());
         for message in self.queue.iter_mut().take(queued as usize) {
-            message.copied_with = Some(message.date(now));
+            message.copied_with = Some(message.date(self.met_at.unwrap_or(now)));
         }
     }
 
@@ -239,11 +249,12 @@ impl LogSender {
         {
             self.retire_oldest(store, audience, view);
         }
-        while view.has_neighbour()
+        debug_assert_eq!(self.met_at.is_some(), view.has_neighbour());
+        while let Some(met_at) = self.met_at
             && let Some(message) = self.queue.front()
             && (self.is_next_copied(store) || self.flow.may_append(store, view))
         {
-            self.append_next_chunk(message.date(view.now), store, view);
+            self.append_next_chunk(message.date(met_at), store, view);
         }
     }
 
