@@ -57,6 +57,10 @@ impl RegistryReader for RegistryView {
     fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp)) {
         self.look(|replica| look(replica.registry, replica.now));
     }
+
+    fn current_time(&self) -> Option<Timestamp> {
+        Self::current_time(self)
+    }
 }
 
 impl SignalForwarder for SignalRouter {

@@ -50,6 +50,7 @@ mod legacy;
 mod log_store;
 mod real_disk;
 mod replica;
+mod replica_clock;
 mod snapshot;
 mod start;
 mod state_machine;

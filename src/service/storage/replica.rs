@@ -6,7 +6,6 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
 };
 
 use tokio::sync::watch;
@@ -16,6 +15,7 @@ use super::{
     feed::{Feed, FeedId, FeedReader, PendingList},
     image::{DirtyPages, ImageChanges},
     image_store::RunningDigest,
+    replica_clock::ReplicaClock,
     snapshot::{BackupFault, PreparedSnapshot, SnapshotDir},
 };
 #[cfg(test)]
@@ -41,8 +41,7 @@ pub(super) struct Replica {
     pub(super) points: DigestPoints,
     /// The changes that the image lacks. `None` until this replica is attached to the image writer.
     pub(super) unsaved: Option<DirtyPages>,
-    /// When the last entry was applied here.
-    pub(super) applied_at: Instant,
+    pub(super) clock: ReplicaClock,
 }
 
 impl Replica {
@@ -50,7 +49,8 @@ impl Replica {
     pub(super) fn new(registry: Registry, at: SnapshotMeta, digest: RunningDigest) -> Self {
         let points = DigestPoints::new(digest, &registry, at.last_log_id.map(|last| last.index));
         let history = EventLog::new(HISTORY_EVENTS);
-        Self { registry, at, history, points, unsaved: None, applied_at: clock::now() }
+        let clock = ReplicaClock::new(registry.now(), clock::now());
+        Self { registry, at, history, points, unsaved: None, clock }
     }
 
     /// Takes the changes that the image writer has not yet collected.
@@ -82,13 +82,17 @@ impl RegistryView {
     /// entries.
     pub fn look<T>(&self, look: impl FnOnce(RegistryAndLog<'_>) -> T) -> T {
         let replica = mutex::lock(&self.replica);
-        let since = clock::now().duration_since(replica.applied_at).as_millis();
         look(RegistryAndLog {
             registry: &replica.registry,
             history: &replica.history,
             entry: index_of(&replica.at),
-            now: replica.registry.now().plus_ms(u64::try_from(since).unwrap_or(u64::MAX)),
+            now: replica.clock.estimate(clock::now()),
         })
+    }
+
+    /// Returns the log time, unless entries arrive so late that it may be too low.
+    pub(crate) fn current_time(&self) -> Option<Timestamp> {
+        mutex::lock(&self.replica).clock.current(clock::now())
     }
 
     /// Returns the index of the last applied entry, and a cheap copy-on-write clone of the

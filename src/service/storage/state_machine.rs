@@ -218,13 +218,13 @@ impl StateMachine {
     /// Applies an entry under the replica's lock, and updates the feed, digests and dirty pages.
     fn advance(&mut self, entry: Entry) -> Applied {
         let mut replica = mutex::lock(&self.replica);
-        let Replica { registry, at, history, points, unsaved, applied_at } = &mut *replica;
-        let index = entry.log_id.index;
+        let Replica { registry, at, history, points, unsaved, clock } = &mut *replica;
+        let (term, index) = (entry.log_id.leader_id.term, entry.log_id.index);
         let mut outcome = apply_to(registry, at, entry);
         self.feed.append(index, &mut outcome);
         history.record_departures(std::mem::take(&mut outcome.departures));
         history.record(registry.now(), index, &outcome.notes);
-        *applied_at = clock::now();
+        clock.follow(term, registry.now(), clock::now());
         let changed = points.follow(index, registry);
         let must_wake = unsaved.as_mut().is_some_and(|unsaved| unsaved.note(changed));
         publish_deadline(&self.deadline, registry);

@@ -46,6 +46,13 @@ const CHUNK_BYTES: usize = UNSENT_BYTES_MAX / 4;
 pub(crate) trait RegistryReader: Debug + Send + Sync {
     /// Calls `look` once, with the current log time. No entry is applied meanwhile.
     fn read_registry(&self, look: &mut dyn FnMut(&Registry, Timestamp));
+
+    /// Returns the log time, unless the replica lags.
+    fn current_time(&self) -> Option<Timestamp> {
+        let mut time = None;
+        self.read_registry(&mut |_, now| time = Some(now));
+        time
+    }
 }
 
 /// The replica, rate limit and metrics that the pages of all chains share.

@@ -449,8 +449,10 @@ impl Session {
     }
 
     async fn handle_ping(&self, state: &mut V2Session) -> Next {
-        let time = state.is_welcomed.then(|| self.server.read_replica(|_, now| Some(now.0)));
-        let sent = self.send_message(&ServerMessage::Pong { time: time.flatten() }).await;
+        // A time that is too low would make newcomers take the node's messages for replays.
+        let members = self.server.members.as_ref().filter(|_| state.is_welcomed);
+        let time = members.and_then(|it| it.replica().current_time()).map(|time| time.0);
+        let sent = self.send_message(&ServerMessage::Pong { time }).await;
         if !matches!(sent, Next::Continue)
             || !matches!(self.send_new_farewells(state).await, Next::Continue)
         {
