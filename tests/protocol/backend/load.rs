@@ -12,7 +12,8 @@ use crate::support::{
 
 /// Starts an instance on which each disk sync takes `sync_time`.
 fn start_slow(sync_time: Duration) -> (Service, TempDir) {
-    let dir = TempDir::new().unwrap();
+    // On tmpfs, a sync takes only the set time. A busy disk could add enough to count as stalled.
+    let dir = TempDir::new_in("/dev/shm").unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
     let wrapper = syncs.wrapper();
     let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));

@@ -50,7 +50,8 @@ const SYNC_TIME: Duration = Duration::from_millis(100);
 
 /// Starts an instance with this descriptor limit, whose syncs the test can slow down.
 fn start_with_slow_disk(files_max: usize) -> (Service, Syncs, TempDir) {
-    let dir = TempDir::new().unwrap();
+    // On tmpfs, a sync takes only the set time. A busy disk could add enough to count as stalled.
+    let dir = TempDir::new_in("/dev/shm").unwrap();
     let syncs = Syncs::new(&make_library(dir.path()), dir.path());
     let (script, preload) = (format!(r#"ulimit -n {files_max}; exec "$@""#), syncs.wrapper());
     let wrapper = ["/bin/sh", "-c", &script, "sh"].into_iter();
