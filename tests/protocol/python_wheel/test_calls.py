@@ -1,7 +1,9 @@
 """Calls between members: handlers, events, and failures."""
 
 import asyncio
+import itertools
 import threading
+import time
 
 import emnetchain
 from emnetchain import Received, Request, RequestError
@@ -75,6 +77,37 @@ class Calls(WheelCase):
                 await ada.send_to(bob.id, text)
         await bounded(asyncio.gather(*calls))
         self.assertEqual(seen, texts)
+        await bounded(bob.leave())
+        await bounded(reader)
+
+    async def test_a_handler_keeps_its_place_in_a_burst_that_arrives_while_the_loop_is_blocked(self):
+        seen = []
+
+        async def note(request):
+            seen.append(request.data)
+
+        ada, bob = await self.pair(on_request=note)
+
+        async def read():
+            async for event in bob:
+                if isinstance(event, Received):
+                    seen.append(event.data)
+
+        reader = asyncio.create_task(read())
+        await bounded(ada.request(bob.id, b"link"))
+        for burst in itertools.product((b"call", b"message"), repeat=4):
+            seen.clear()
+            texts, calls = [b"%s %d" % (kind, number) for number, kind in enumerate(burst)], []
+            for text in texts:
+                if text.startswith(b"call"):
+                    calls.append(asyncio.create_task(ada.request(bob.id, text)))
+                    await asyncio.sleep(0)
+                else:
+                    await ada.send_to(bob.id, text)
+            asyncio.get_running_loop().call_soon(time.sleep, 0.05)
+            await bounded(asyncio.gather(*calls))
+            await until(lambda: len(seen) == 4)
+            self.assertEqual(seen, texts)
         await bounded(bob.leave())
         await bounded(reader)
 

@@ -24,9 +24,15 @@ class RequestServer:
     def __init__(self, handle: NodeHandle, handler: Handler) -> None:
         self._handle, self._handler, self._loop = handle, handler, asyncio.get_running_loop()
         self._tasks: set[asyncio.Future[Any]] = set()
-        #: Whether an async handler has yet to start. The loop lets it, so that no message overtakes.
-        self.is_starting = False
+        #: The tasks that have yet to run their first step.
+        self._starting: set[asyncio.Future[Any]] = set()
         self._spawn(self._run())
+
+    async def next_event(self) -> NodeEvent:
+        """Take the next event, once the handlers of all earlier requests have started."""
+        await self._let_tasks_start()
+        # This server may also take a request while the caller waits, or just before it wakes.
+        return self._handle.try_next() or await complete(self._handle.next(), self._let_tasks_start)
 
     def takes(self, event: NodeEvent | None) -> bool:
         if isinstance(event, Request):
@@ -37,12 +43,18 @@ class RequestServer:
         task = asyncio.ensure_future(work, loop=self._loop)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        self.is_starting = True
-        self._loop.call_soon(setattr, self, "is_starting", False)
+        self._starting.add(task)
+        self._loop.call_soon(self._starting.discard, task)
         return task
+
+    async def _let_tasks_start(self) -> None:
+        while self._starting:
+            await asyncio.sleep(0)
 
     async def _run(self) -> None:
         while self.takes(await complete(self._handle.next_request())):
+            await self._let_tasks_start()
+            # A round without a new task, or a flood of requests would starve `next_event`.
             await asyncio.sleep(0)
 
     def _settle(self, request: Request, result: Callable[[], Any]) -> None:

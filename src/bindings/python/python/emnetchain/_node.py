@@ -317,10 +317,11 @@ class Node(_NodeBase):
         """
         handle, server = self._joined(), self._server
         while True:
-            if monotonic() > self._slice.ends_at or (server and server.is_starting):
+            if monotonic() > self._slice.ends_at:
                 await self._slice.renew()
-            event = handle.try_next() or await complete(handle.next())
-            if not (server and server.takes(event)):
+            if not server:
+                return handle.try_next() or await complete(handle.next())
+            if not server.takes(event := await server.next_event()):
                 return event
 
     async def joined(self) -> str:

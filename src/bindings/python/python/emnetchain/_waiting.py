@@ -12,6 +12,7 @@ import sys
 import threading
 import time
 import weakref
+from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from ._native import Operation, Wakeup
@@ -72,8 +73,11 @@ _WAITERS: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters]
 _WAITERS = weakref.WeakKeyDictionary()
 
 
-async def complete(operation: Operation[T]) -> T:
-    """Await an operation. If this is cancelled, it has taken no event and sent no message."""
+async def complete(operation: Operation[T], on_wake: Callable[[], Awaitable[None]] | None = None) -> T:
+    """Await an operation. If this is cancelled, it has taken no event and sent no message.
+
+    After each wait, `on_wake` is awaited before the operation continues.
+    """
     loop = asyncio.get_running_loop()
     waiters = _WAITERS.get(loop) or _WAITERS.setdefault(loop, _Waiters(loop))
     token = next(waiters.tokens)
@@ -81,6 +85,8 @@ async def complete(operation: Operation[T]) -> T:
         while (result := operation.poll(waiters.wakeup, token)) is None:
             future = waiters.futures[token] = loop.create_future()
             await future
+            if on_wake:
+                await on_wake()
         return result[0]
     except asyncio.CancelledError as error:
         # asyncio's timeouts have no text, but their traceback shows this exception.
