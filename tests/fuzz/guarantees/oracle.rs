@@ -452,10 +452,20 @@ impl<'a> Oracle<'a> {
             || self.has_only_stale_links(victim, at)
             || self.outages.touches(at..around.end)
             || others().any(has_failed_too);
-        // If the victim never had a link, any `Down` is due to another fault.
-        let is_link = |it: &(Millis, Seen)| it.1 == Seen::Up(self.lives[victim].id);
-        let seen = || others().flat_map(|it| &self.lives[it].seen);
-        lacks_witness && !(seen().any(is_down) && seen().any(is_link))
+        // If nobody has a link to the victim, any `Down` is due to another fault.
+        let is_down_seen = others().flat_map(|it| &self.lives[it].seen).any(is_down);
+        lacks_witness && !(is_down_seen && others().any(|it| self.may_have_link(it, victim, at)))
+    }
+
+    /// Returns whether a process has linked with a peer, and has not lost that link in one of the
+    /// peer's earlier absences.
+    fn may_have_link(&self, life: usize, peer: usize, at: Millis) -> bool {
+        let times = |event: Seen| {
+            self.lives[life].seen.iter().filter(move |it| it.1 == event).map(|it| it.0)
+        };
+        let was_away = |when| self.absences(peer).any(|it| it.contains(&when) && it.end <= at);
+        let linked_at = times(Seen::Up(self.lives[peer].id)).max();
+        linked_at.is_some_and(|up| !times(Seen::Down).any(|down| up <= down && was_away(down)))
     }
 
     /// Returns whether a process has only just returned from an absence during which the chain has

@@ -281,6 +281,20 @@ fn another_fault_hides_no_crash_of_a_member_that_has_had_a_link() {
     assert!(has_breach(&record, Breach::Hang));
 }
 
+/// `c` drops its link while `b` sleeps, and loses its link with `d` just after `b` is killed.
+#[test]
+#[ignore = "slow"]
+fn another_fault_hides_a_crash_only_if_the_link_was_dropped_before() {
+    let mut record = expect_kept(&Script::parse(
+        "mode default; seed 31088583; 0.29 b trip 0.15; 0.29 b start; 0.58 c start; \
+        0.98 d start; 2.53 b suspend 5.61; 9.42 b kill; 9.51 c send all 20; 9.51 c flush; \
+        10.8 d pause 16.76",
+    ))
+    .record;
+    record.lives[1].seen.retain(|it| it.1 != Seen::Down || it.0 > 9 * SECOND);
+    assert!(has_breach(&record, Breach::Hang));
+}
+
 /// `b` goes offline during an outage, while `a` is offline too.
 #[test]
 #[ignore = "slow"]
