@@ -90,10 +90,12 @@ impl Oracle<'_> {
             let is_undatable = self.accepts(Excuse::FalseAlarm)
                 && self.lives[reader].start.start <= self.sent(id).at + CLOCK_ERROR
                 && (self.came_too_late(id, reader) || self.is_forgotten(id, reader, at));
-            // After a long absence, the reader sees only a hole in the log, without its recipient.
+            // After a long absence, its own or that of all who kept the message, the reader sees
+            // only a hole in the log, without its recipient.
             let away = self.outages.with(self.absences(reader)).bridged(REPAIR);
             let mut since_start = away.touching(self.lives[reader].start.start..at);
-            let was_away = since_start.any(|it| it.start + ABSENCE <= it.end);
+            let was_away = since_start.any(|it| it.start + ABSENCE <= it.end)
+                || self.has_outlived_its_keepers(id, reader, at);
             let may_miss =
                 self.may_lapse(id, reader) || is_undatable || self.is_in_dispute(id, reader);
             !self.is_too_old(id, reader)
@@ -103,6 +105,19 @@ impl Oracle<'_> {
                 || self.accepts(Excuse::FalseAlarm)
                     && (self.is_out_of_reach(id, reader) || self.is_unkept(id, reader, at))
         }
+    }
+
+    /// Returns whether a message is older than a long absence, and every other process has lost it
+    /// or was absent when it was sent. Members also keep the messages for other recipients.
+    fn has_outlived_its_keepers(&self, id: MessageId, reader: usize, at: Millis) -> bool {
+        let sent_at = self.sent(id).at;
+        let has_missed = |it: usize| {
+            it != id.0
+                && self.arrival(id, it).is_none()
+                && self.absences(it).any(|span| span.contains(&sent_at))
+        };
+        let mut keepers = self.everyone().filter(|it| *it != reader && !has_missed(*it));
+        sent_at + ABSENCE <= at && keepers.all(|it| self.held_until(id, it, sent_at..at) < at)
     }
 
     /// Returns whether every other process that had a message has since ended, or has been away for

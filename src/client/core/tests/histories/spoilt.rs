@@ -575,6 +575,22 @@ fn another_members_message_from_just_before_the_start_causes_a_gap_only_after_a_
     assert!(has_breach(&record, Breach::FalseGap));
 }
 
+/// The message for `b` is 3 s older than `d`'s restart. Only `a` has it, and is offline for 46 s.
+#[test]
+#[ignore = "slow"]
+fn another_members_old_message_causes_a_gap_only_if_its_keepers_were_long_absent() {
+    let mut record = expect_kept(&Script::parse(
+        "mode default; seed 300343; 0 a start; 0.02 b start; 0.59 d start; 367.11 b cut 19.01; \
+        375.16 d send b 20; 376.9 a cut 45.89; 377.3 d detach; 378.35 d start",
+    ))
+    .record;
+    // Without the gaps of `b`, only that of the restarted member can be false.
+    record.lives[1].seen.retain(|it| !matches!(it.1, Seen::Gap(_)));
+    assert!(!has_breach(&record, Breach::FalseGap));
+    record.faults[1].2.end = 396 * SECOND;
+    assert!(has_breach(&record, Breach::FalseGap));
+}
+
 /// `a` leaves while `b` is away, with a `Gap` that names `b`. That may be a false alarm about the
 /// first process of `b`, but only if the tables are small, and that process's message is old.
 #[test]
