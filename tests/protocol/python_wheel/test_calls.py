@@ -18,6 +18,24 @@ class Calls(WheelCase):
         await bounded(bob.joined())
         return ada, bob
 
+    async def recording_pair(self, is_slow):
+        """Also return the requests and messages that the second node has seen, and its reading task."""
+        seen = []
+
+        async def note(request):
+            seen.append(request.data)
+
+        ada, bob = await self.pair(on_request=note)
+
+        async def read():
+            async for event in bob:
+                if isinstance(event, Received):
+                    seen.append(event.data)
+                    if is_slow:
+                        await asyncio.sleep(0.001 * (len(seen) % 3))
+
+        return ada, bob, seen, asyncio.create_task(read())
+
     async def failure(self, call):
         with self.assertRaises(RequestError) as raised:
             await bounded(call)
@@ -53,20 +71,7 @@ class Calls(WheelCase):
             self.assertEqual(found, ("rejected", True, "the handler has failed"))
 
     async def test_a_handler_keeps_its_place_among_the_senders_messages(self):
-        seen = []
-
-        async def note(request):
-            seen.append(request.data)
-
-        ada, bob = await self.pair(on_request=note)
-
-        async def read():
-            async for event in bob:
-                if isinstance(event, Received):
-                    seen.append(event.data)
-                    await asyncio.sleep(0.001 * (len(seen) % 3))
-
-        reader = asyncio.create_task(read())
+        ada, bob, seen, reader = await self.recording_pair(is_slow=True)
         texts = [b"%d" % number for number in range(300)]
         calls = []
         for number, text in enumerate(texts):
@@ -81,19 +86,7 @@ class Calls(WheelCase):
         await bounded(reader)
 
     async def test_a_handler_keeps_its_place_in_a_burst_that_arrives_while_the_loop_is_blocked(self):
-        seen = []
-
-        async def note(request):
-            seen.append(request.data)
-
-        ada, bob = await self.pair(on_request=note)
-
-        async def read():
-            async for event in bob:
-                if isinstance(event, Received):
-                    seen.append(event.data)
-
-        reader = asyncio.create_task(read())
+        ada, bob, seen, reader = await self.recording_pair(is_slow=False)
         await bounded(ada.request(bob.id, b"link"))
         for burst in itertools.product((b"call", b"message"), repeat=4):
             seen.clear()

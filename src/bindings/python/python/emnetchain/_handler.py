@@ -54,7 +54,7 @@ class RequestServer:
     async def _run(self) -> None:
         while self.takes(await complete(self._handle.next_request())):
             await self._let_tasks_start()
-            # A round without a new task, or a flood of requests would starve `next_event`.
+            # Skip one iteration of the event loop, so that a flood of requests cannot starve `next_event`.
             await asyncio.sleep(0)
 
     def _settle(self, request: Request, result: Callable[[], Any]) -> None:
