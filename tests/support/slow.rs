@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use tempfile::TempDir;
+
 /// A delay that is longer than any test.
 pub const FOR_EVER: Duration = Duration::from_secs(3600);
 
@@ -97,5 +99,22 @@ impl Syncs {
         let draft = self.dir.join("draft");
         fs::write(&draft, format!("{} {file}", time.as_millis())).unwrap();
         fs::rename(draft, self.dir.join("takes")).unwrap();
+    }
+}
+
+/// A directory on tmpfs, where a sync takes only the time that the test sets. A busy disk could add
+/// enough to count as stalled.
+pub struct SlowDisk {
+    pub syncs: Syncs,
+    pub dir: TempDir,
+    /// The library is elsewhere, because tmpfs is often mounted with `noexec`.
+    _library: TempDir,
+}
+
+impl SlowDisk {
+    pub fn create() -> Self {
+        let (dir, library) = (TempDir::new_in("/dev/shm").unwrap(), TempDir::new().unwrap());
+        let syncs = Syncs::new(&make_library(library.path()), dir.path());
+        Self { syncs, dir, _library: library }
     }
 }

@@ -5,23 +5,18 @@ use std::{thread, time::Duration};
 use emnetchain_common::{base::clock, platform::process::raise_descriptor_limit};
 
 use super::*;
-use crate::support::{
-    backend::HttpConnection,
-    slow::{Syncs, make_library},
-};
+use crate::support::{backend::HttpConnection, slow::SlowDisk};
 
 /// Starts an instance on which each disk sync takes `sync_time`.
-fn start_slow(sync_time: Duration) -> (Service, TempDir) {
-    // On tmpfs, a sync takes only the set time. A busy disk could add enough to count as stalled.
-    let dir = TempDir::new_in("/dev/shm").unwrap();
-    let syncs = Syncs::new(&make_library(dir.path()), dir.path());
-    let wrapper = syncs.wrapper();
+fn start_slow(sync_time: Duration) -> (Service, SlowDisk) {
+    let disk = SlowDisk::create();
+    let (dir, wrapper) = (&disk.dir, disk.syncs.wrapper());
     let wrapper = Vec::from_iter(wrapper.iter().map(String::as_str));
     let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
     let service = Service::try_start_through(&wrapper, &dir.path().join("data"), flags).unwrap();
     service.wait_ready();
-    syncs.take(sync_time);
-    (service, dir)
+    disk.syncs.take(sync_time);
+    (service, disk)
 }
 
 /// Opens all connections first, as an async pool does, and then sends `room/close` on each.
@@ -39,7 +34,7 @@ fn send_at_once(service: &Service, count: usize) -> Vec<HttpConnection> {
 fn more_requests_than_connections_wait_for_their_turn() {
     // An instance refuses changes once a write has waited for 1.25 s. A write may wait for two
     // syncs, and on a busy machine also for the CPU, so longer syncs would leave too little margin.
-    let (service, _dir) = start_slow(Duration::from_millis(100));
+    let (service, _disk) = start_slow(Duration::from_millis(100));
     let mut pool = send_at_once(&service, 300);
     assert_eq!(service.get("/livez").0, 200);
     let responses = pool.iter_mut().map(HttpConnection::receive).enumerate();
@@ -50,7 +45,7 @@ fn more_requests_than_connections_wait_for_their_turn() {
 
 #[test]
 fn an_orderly_stop_answers_the_changes_that_are_under_way() {
-    let (mut service, _dir) = start_slow(Duration::from_millis(300));
+    let (mut service, _disk) = start_slow(Duration::from_millis(300));
     let mut pool = send_at_once(&service, 20);
     // Connections are accepted in order, so the instance has all twenty.
     assert_eq!(service.get("/livez").0, 200);
@@ -64,7 +59,7 @@ fn an_orderly_stop_answers_the_changes_that_are_under_way() {
 #[test]
 #[ignore = "long"]
 fn a_busy_connection_is_closed_after_its_lifetime_with_notice_in_the_last_response() {
-    let (service, _dir) = start_slow(Duration::from_millis(300));
+    let (service, _disk) = start_slow(Duration::from_millis(300));
     let began = clock::now();
     let mut connection = HttpConnection::open(service.address("HTTP")).unwrap();
     while !connection.is_closing {

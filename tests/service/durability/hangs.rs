@@ -20,7 +20,7 @@ use crate::support::{
     Client, Member, Service, TestRng, chain, eventually,
     mount::Mount,
     privileged::require,
-    slow::{FOR_EVER, Syncs, make_library},
+    slow::{FOR_EVER, SlowDisk},
     told,
 };
 
@@ -128,9 +128,8 @@ const TOLD_MEANWHILE: u16 = 50;
 #[ignore = "needs cc"]
 fn a_snapshot_that_hangs_delays_no_client_and_is_written_later() {
     require(&["cc"]);
-    // Use tmpfs, where syncs are instant, because a snapshot needs many thousands of entries.
-    let dir = TempDir::new_in("/dev/shm").unwrap();
-    let syncs = Syncs::new(&make_library(dir.path()), dir.path());
+    // Other syncs must be instant, because a snapshot needs many thousands of entries.
+    let SlowDisk { syncs, dir, .. } = &SlowDisk::create();
     syncs.take_of("/snapshot", FOR_EVER);
     let wrapper = syncs.wrapper();
     let wrapper: Vec<&str> = wrapper.iter().map(String::as_str).collect();

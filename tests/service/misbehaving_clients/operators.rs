@@ -10,7 +10,7 @@ use crate::support::{
     Service,
     backend::{HttpConnection, keys_file, manage, watch},
     eventually,
-    slow::{Syncs, make_library},
+    slow::SlowDisk,
 };
 
 /// More unfinished HTTP requests than the connection limit allows must block neither metrics and
@@ -49,17 +49,16 @@ fn begin(service: &Service) -> TcpStream {
 const SYNC_TIME: Duration = Duration::from_millis(100);
 
 /// Starts an instance with this descriptor limit, whose syncs the test can slow down.
-fn start_with_slow_disk(files_max: usize) -> (Service, Syncs, TempDir) {
-    // On tmpfs, a sync takes only the set time. A busy disk could add enough to count as stalled.
-    let dir = TempDir::new_in("/dev/shm").unwrap();
-    let syncs = Syncs::new(&make_library(dir.path()), dir.path());
+fn start_with_slow_disk(files_max: usize) -> (Service, SlowDisk) {
+    let disk = SlowDisk::create();
+    let SlowDisk { syncs, dir, .. } = &disk;
     let (script, preload) = (format!(r#"ulimit -n {files_max}; exec "$@""#), syncs.wrapper());
     let wrapper = ["/bin/sh", "-c", &script, "sh"].into_iter();
     let wrapper = Vec::from_iter(wrapper.chain(preload.iter().map(String::as_str)));
     let flags = vec!["--access-keys-file".to_owned(), keys_file(dir.path())];
     let service = Service::try_start_through(&wrapper, &dir.path().join("data"), flags).unwrap();
     service.wait_ready();
-    (service, syncs, dir)
+    (service, disk)
 }
 
 /// Sends `room/close` on each of `count` new connections.
@@ -76,11 +75,11 @@ fn close_rooms(service: &Service, count: usize) -> Vec<HttpConnection> {
 #[test]
 fn health_checks_are_answered_beside_600_changes_which_all_succeed() {
     let _turn = crowd_turn();
-    let (service, syncs, _dir) = start_with_slow_disk(4096);
-    syncs.take(SYNC_TIME);
+    let (service, disk) = start_with_slow_disk(4096);
+    disk.syncs.take(SYNC_TIME);
     let mut pool = close_rooms(&service, 600);
     assert_eq!(service.get("/livez").0, 200);
-    syncs.take(Duration::ZERO);
+    disk.syncs.take(Duration::ZERO);
     for (status, body) in pool.iter_mut().map(|connection| connection.receive().unwrap()) {
         assert_eq!(status, 200, "{body}");
     }
@@ -91,13 +90,13 @@ fn health_checks_are_answered_beside_600_changes_which_all_succeed() {
 #[test]
 fn without_spare_descriptors_a_change_beside_64_watches_succeeds_or_has_no_effect() {
     let _turn = crowd_turn();
-    let (service, syncs, _dir) = start_with_slow_disk(1024);
+    let (service, disk) = start_with_slow_disk(1024);
     let watches = Vec::from_iter((0..64).map(|_| watch(&service, "quiet", "")));
     assert!(watches.iter().all(|watch| watch.status == 200));
-    syncs.take(SYNC_TIME);
+    disk.syncs.take(SYNC_TIME);
     let mut pool = close_rooms(&service, 300);
     assert_eq!(service.get("/livez").0, 200);
-    syncs.take(Duration::ZERO);
+    disk.syncs.take(Duration::ZERO);
     let responses = pool.iter_mut().map(|connection| connection.receive().unwrap());
     let refusals = Vec::from_iter(responses.filter(|(status, _)| *status != 200));
     for (status, body) in &refusals {
@@ -111,7 +110,7 @@ fn without_spare_descriptors_a_change_beside_64_watches_succeeds_or_has_no_effec
 #[test]
 fn stalled_bodies_and_idle_connections_yield_their_slots_to_new_requests() {
     let _turn = crowd_turn();
-    let (service, _syncs, _dir) = start_with_slow_disk(1024);
+    let (service, _disk) = start_with_slow_disk(1024);
     let list = || {
         let mut connection = HttpConnection::open(service.address("HTTP")).ok()?;
         connection.send("GET /api/v1/chains", "", &Value::Null).ok()?;
